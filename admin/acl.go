@@ -27,7 +27,7 @@ func userOperations() []Operation {
 	}}
 }
 
-// User is a user of the cluster.
+// User is an ACL user of the cluster.
 type User struct {
 	Name  string `json:"name"`
 	Role  string `json:"role" enum:"none,read,operate,admin" doc:"Cluster administration role"`
@@ -123,7 +123,8 @@ func (o *Ops) changeUser(ctx context.Context, who Caller, change topology.UserSe
 // asUser is a command prefix that carries the caller's name and acl.User.Credentials to the leader. Clients cannot send it.
 const asUser = "CODIS.AS"
 
-// withUser prefixes a command with asUser for forwarding. Nodes before format 7 do not support the prefix.
+// withUser prefixes a command with asUser for forwarding. The prefix is omitted before state format 7, because older nodes do not
+// support it.
 func (o *Ops) withUser(who Caller, args [][]byte) [][]byte {
 	if who.user == nil || o.cfg.Store.State().Format < 7 {
 		return args

@@ -155,8 +155,8 @@ type Ops struct {
 	cfg        Config
 	log        *slog.Logger
 	operations []*Operation
-	// repair serializes repairs. acks delays topology acknowledgements while a repair deletes keys. holds tracks how long slots
-	// have been paused.
+	// repair serializes repairs. The acks field delays topology acknowledgements while a repair deletes keys, and the holds field
+	// tracks how long slots have been paused.
 	repair sync.Mutex
 	acks   ackGate
 	holds  warning.PauseTracker

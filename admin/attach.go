@@ -99,8 +99,9 @@ func (o *Ops) groupAttach(ctx context.Context, who Caller, r Attach) (done Notes
 	return Notes{Notes: a.Notes}, nil
 }
 
-// attach adds a server to a group. The server was validated against the master in before, so attach fails if the master has changed
-// since. A new replication ID alone is not such a change: a master generates one when its first replica connects.
+// attach adds a server to a group. The before argument is the version of the group against which the server was validated, and
+// attach fails if the master has changed since then. A new replication ID alone is not such a change: a master generates one when
+// its first replica connects.
 func (o *Ops) attach(ctx context.Context, who Caller, before topology.Group, server topology.Server) error {
 	return o.changeGroup(ctx, who, before.ID, func(_ *topology.State, g topology.Group) (topology.Body, error) {
 		if !sameMaster(before, g) {

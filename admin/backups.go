@@ -18,8 +18,8 @@ func backupOperations() []Operation {
 	}}
 }
 
-// BackupAccess holds the credentials with which a backup on any host reads the managed servers. It requires the admin role, which
-// can already obtain the whole replicated state with a join token.
+// BackupAccess holds the credentials that a backup needs to read the managed servers from any host. Reading it requires the admin
+// role, which can already obtain the whole replicated state with a join token.
 type BackupAccess struct {
 	operation.Named
 	Groups   List[int] `json:"groups"`

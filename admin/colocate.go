@@ -38,7 +38,7 @@ func colocateOperations() []Operation {
 	}}
 }
 
-// RuleChecker is a Mover that can check a rule job before it is created.
+// RuleChecker is a Mover that can run the preflight checks for a job that adds or deletes a co-location rule.
 type RuleChecker interface {
 	PreflightRule(ctx context.Context, planned *topology.State) (migrate.Report, error)
 }
@@ -57,7 +57,8 @@ func (d *Database) ParseArg(arg string) error {
 	return nil
 }
 
-// Prefixes are literal key prefixes. The list ends at the next option, so a prefix that is spelled like one needs its own PREFIX.
+// Prefixes is a list of literal key prefixes. The list ends at the next option keyword, so a prefix that is spelled like a keyword
+// must directly follow its own PREFIX.
 type Prefixes []string
 
 func (p *Prefixes) ParseArgs(args []string) (n int, err error) {

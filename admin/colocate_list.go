@@ -86,7 +86,7 @@ func (o *Ops) ruleLookup(_ context.Context, _ Caller, r ruleLookup) (list List[K
 	return list, nil
 }
 
-// measureUnit returns the size of a rule's keys in each group, and a warning if some are unknown.
+// measureUnit returns the size of a rule's keys in each group, and a warning if any group could not be measured.
 func (o *Ops) measureUnit(ctx context.Context, s *topology.State, r topology.Rule) (map[int]keyspace.Load, migrate.Report) {
 	unit := s.Unit(r)
 	loads, err := o.sample(ctx, sortedKeys(s.Groups), func(group int) keyspace.Survey { return keyspace.Matching(masterOf(s, group), unit) })

@@ -46,7 +46,8 @@ type importRequest struct {
 	DryRun bool     `syntax:"[DRYRUN]" json:"dry_run" doc:"Check the import without changing anything"`
 	// CutOver is required if a listed master replicates from an external server, or is too old and must be replaced by its replica.
 	CutOver bool `syntax:"[CUTOVER]" json:"cut_over" doc:"Promote replicas to replace external masters once those have no clients"`
-	// NoWait leaves retrying to the caller, so that a cutover cannot outlive the caller.
+	// NoWait makes the import fail instead of waiting until the cutover is ready. The caller retries, so no cutover can start after
+	// the caller has exited.
 	NoWait bool `syntax:"[NOWAIT]" json:"no_wait" doc:"Fail instead of waiting if the cutover is blocked; in a dry run, list only what blocks it"`
 }
 

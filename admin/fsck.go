@@ -46,7 +46,7 @@ const (
 	FindOthers FindingKind = "other-cluster"
 	// FindUnknown reports keys with reserved names that this version does not use.
 	FindUnknown FindingKind = "reserved-unknown"
-	// FindRescue reports a rescue that was interrupted after it had moved the last orphaned key.
+	// FindRescue reports a rescue (a move of orphaned keys to their owners) that was interrupted after it had moved the last key.
 	FindRescue FindingKind = "rescue-unfinished"
 	// FindUnread reports a master whose keys could not be scanned completely.
 	FindUnread FindingKind = "not-read"
@@ -95,7 +95,7 @@ func (o *Ops) inspectAll(ctx context.Context) (List[Finding], map[int]keyspace.F
 				Over:   func(epoch uint64) bool { return batchFinished(state, epoch) },
 				Beyond: func(epoch uint64) bool { return epoch > o.cfg.Store.State().Epoch },
 			})
-			// The scan may have seen keys of this cluster's newest epochs before this node applied those epochs. Do not attribute
+			// Reserved keys may carry an epoch of this cluster that this node had not yet applied during the scan. Do not attribute
 			// such keys to another cluster.
 			now := o.cfg.Store.State().Epoch
 			found[i].Others = slices.DeleteFunc(found[i].Others, func(r keyspace.Reserved) bool { return r.Epoch <= now })
@@ -201,8 +201,8 @@ type slotSet [topology.SlotCount]bool
 // maxAdvisedRanges is the maximum number of slot ranges listed in a finding.
 const maxAdvisedRanges = 3
 
-// advice returns the commands that assign slots to the group that has their keys.
-// CODIS.ASSIGN AUTO might give them to other groups.
+// advice returns the commands that assign the slots to the group that stores their keys. It avoids CODIS.ASSIGN AUTO, which might
+// choose other groups.
 func (s *slotSet) advice(group int) string {
 	var commands []string
 	ranges := 0

@@ -148,7 +148,8 @@ type Server struct {
 	Version string `json:"version"`
 	RunID   string `json:"run_id"`
 	ReplID  string `json:"replid"`
-	// RESP replies use Seen, which is nil if the state is unknown, and LinkUp, which is encoded as an integer.
+	// RESP replies carry the state in the Seen field, which is nil if the state is unknown, and the link status in LinkUp, which is
+	// encoded as an integer.
 	State     string  `json:"state" resp:"-" enum:"unknown,up,loading,syncing,busy,denied,suspect,down,diverged" doc:"State as seen by the queried node"`
 	Seen      *string `json:"-" resp:"state"`
 	Link      Text    `json:"link" resp:"-" enum:"up,down" doc:"Replication link status"`
@@ -339,7 +340,7 @@ func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done N
 		done.Addf("server %s is managed: it will be stopped and replaced, and its directory is kept", addr)
 		return done, nil
 	}
-	if verdict.Keep && verdict.Lost[0].Err == nil { // restoring its credentials would let a sync overwrite its data
+	if verdict.Keep && verdict.Lost[0].Err == nil { // restoring the replica's replication credentials would let a sync overwrite its data
 		done.Addf("server %s was not reconfigured, because it may have data that the master lacks", addr)
 		return done, nil
 	}
@@ -373,7 +374,7 @@ func (o *Ops) groupPromote(ctx context.Context, who Caller, r promotion) (Turned
 		return o.previewPromotion(ctx, int(r.ID), failover.Step{Addr: string(r.Addr), Force: r.Force})
 	}
 	readOnly := ""
-	if g, err := groupOf(o.cfg.Store.State(), int(r.ID)); err == nil && !r.Force { // FORCE is for dead masters and must not wait for this query
+	if g, err := groupOf(o.cfg.Store.State(), int(r.ID)); err == nil && !r.Force { // FORCE is meant for dead masters, so skip querying the master's clients
 		readOnly = o.directClientsNote(ctx, g, string(r.Addr))
 	}
 	t, err := o.runPromotion(int(r.ID), func() (failover.Result, error) {

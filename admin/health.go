@@ -33,8 +33,8 @@ func (o *Ops) Health(ctx context.Context) string {
 	return o.health.status
 }
 
-// badges lists the states of /health.svg and their colours. The image's width is badgeWidth plus the state's index: the dashboards
-// of other clusters cannot read a cross-origin image, but can measure it.
+// badges lists the health states of /health.svg and their colours. The image's width, badgeWidth plus the index in this list,
+// encodes the state: another cluster's dashboard cannot read a cross-origin image, but can measure its width.
 var badges = []struct{ health, colour string }{{"ok", "#1a7f37"}, {"degraded", "#9a6700"}, {"critical", "#c4320a"}, {"down", "#a40e26"}}
 
 const badgeWidth = 90

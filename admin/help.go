@@ -65,7 +65,8 @@ type jsonRequest struct {
 	Command []string `syntax:"command [word ...]"`
 }
 
-// jsonPlaceholder is never called: run executes the command that follows CODIS.JSON.
+// jsonPlaceholder is the handler registered for CODIS.JSON. It is never called, because Ops.run executes the wrapped command
+// instead.
 func (o *Ops) jsonPlaceholder(context.Context, Caller, jsonRequest) (none, error) { return none{}, nil }
 
 // help returns the lines of CODIS.HELP: the operations, the reply conventions and the settings.

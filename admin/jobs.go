@@ -157,7 +157,7 @@ func (o *Ops) jobView(j topology.Job) Job {
 	}
 	for _, b := range j.Batches {
 		phase := b.Phase
-		if phase == topology.BatchCopying { // the released name of this phase
+		if phase == topology.BatchCopying { // report this phase under the name that earlier releases used
 			phase = topology.BatchMigrating
 		}
 		v.Batches = append(v.Batches, Batch{Epoch: b.Epoch, Phase: string(phase), Ranges: b.Ranges})
@@ -187,8 +187,8 @@ func stallReason(s *topology.State, j topology.Job, health map[string]probe.Heal
 // estimate is meaningless.
 const maxETA = 7 * 24 * 3600
 
-// progress remembers the reported fraction of each unfinished job, by ID. The number of remaining keys is an estimate, so progress
-// could otherwise decrease.
+// progress remembers the completed fraction last reported for each unfinished job, by ID. The number of remaining keys is only an
+// estimate, so the fraction could otherwise decrease.
 type progress struct {
 	mu       sync.Mutex
 	reported map[uint64]float64

@@ -28,7 +28,8 @@ func keptOperations() []Operation {
 // KeptCopy is a saved copy of a server's data from before it was overwritten or removed.
 type KeptCopy = kept.Copy
 
-// Safety provides the data-loss assessment of destructive steps and access to the kept copies. The zero value disables both.
+// Safety holds the functions that assess the data loss of destructive steps and that manage kept copies. The zero value disables
+// both features.
 type Safety struct {
 	// Assess is failover.Assess for the current state, and Resync is failover.Controller.Resync.
 	Assess func(ctx context.Context, group int, step failover.Step) failover.Assessment

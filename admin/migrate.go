@@ -236,7 +236,8 @@ func (o *Ops) rebalance(ctx context.Context, who Caller, r Rebalance) (Moved, er
 	return o.move(ctx, who, r.Preview, r.MoveOptions, topology.JobCreate{Kind: topology.JobRebalance, Moves: moves}, sharesOf(state, moves, in), checks)
 }
 
-// hasLargeUnit reports whether the slots of rules hold at least 16 MB and a tenth of an average group's data.
+// hasLargeUnit reports whether the slots used by co-location rules together hold at least 16 MB, and at least a tenth as much data
+// as an average group.
 func hasLargeUnit(s *topology.State, loads map[int]topology.GroupLoad) bool {
 	var units, all int64
 	for _, rule := range s.Rules {
@@ -289,7 +290,7 @@ func masterOf(s *topology.State, group int) redis.Target {
 // move runs the preflight checks and creates a job if they pass. For a dry run it returns the plan instead.
 func (o *Ops) move(ctx context.Context, who Caller, p Preview, r MoveOptions, job topology.JobCreate, shares []Share, checks []migrate.Check) (Moved, error) {
 	job.Options = topology.JobOptions{KeysPerSecond: int64(r.KeysPerSecond), BytesPerSecond: int64(r.BytesPerSecond), Consent: r.Consent}
-	job.Options.Separate = r.Separate && o.cfg.Store.State().Format >= 6 // in older formats, separating keys never pauses a job
+	job.Options.Separate = r.Separate && o.cfg.Store.State().Format >= 6 // before state format 6, separating related keys never pauses a job
 	separated, err := o.separation(ctx, job, r.Separate)
 	checks = append(checks, separated...)
 	if p.DryRun {
@@ -381,7 +382,7 @@ func checksError(checks []migrate.Check) error {
 
 // sharesOf computes each group's slot count and load before and after the migrations.
 func sharesOf(s *topology.State, moves []topology.SlotMove, in topology.RebalanceInput) []Share {
-	load := func(slot int) int64 { // in the unit being balanced
+	load := func(slot int) int64 { // a slot's load, in the quantity being balanced
 		one := in.Load[s.Slots[slot].Group].Slots[slot]
 		if in.By == topology.ByMemory {
 			return one.Bytes

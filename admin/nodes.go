@@ -78,7 +78,7 @@ func (o *Ops) nodes(ctx context.Context, who Caller, _ none) (List[Node], error)
 	reports, leaders := o.cfg.Reports(), map[string]Node{}
 	if status.Nodes == nil {
 		var rows []Node
-		o.queryLeaderJSON(ctx, who, "CODIS.NODES", &rows) // on failure, the leader's fields stay null
+		o.queryLeaderJSON(ctx, who, "CODIS.NODES", &rows) // if the query fails, the fields that only the leader knows stay null
 		for _, n := range rows {
 			leaders[n.ID] = n
 		}

@@ -17,7 +17,7 @@ type redactor struct {
 	user *acl.User
 	// args are the caller's own arguments.
 	args []string
-	// failed is set for an error, which may quote part of an argument.
+	// failed is set when redacting an error, whose message may quote only part of an argument.
 	failed bool
 	// rules are the co-location rules. Their prefixes are configuration, and so are visible to the read role.
 	rules []topology.Rule

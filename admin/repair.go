@@ -83,7 +83,7 @@ func noJob(s *topology.State) error {
 	return nil
 }
 
-// maxPermit is the maximum lifetime of a Permit, and so the longest that a repair can delay a new migration.
+// maxPermit is the maximum lifetime of a keyspace.Permit, which bounds how long a repair can delay a new migration.
 const maxPermit = time.Second
 
 var errNoLease = operation.Refuse(CodeNoLeader, "retry when CODIS.INFO shows a lease", "this node has no lease")
@@ -94,13 +94,14 @@ type orphanGuard struct {
 	o      *Ops
 	group  int
 	master string
-	// start is the initial state of a rescue, which also writes keys, and is nil otherwise. A rescue continues only while the
-	// slots, rules and master are unchanged and this node is the leader, so a new leader can safely start another.
+	// start is the topology at the beginning of a rescue, which also writes keys. It is nil for other repairs. A rescue continues
+	// only while the slots, rules and master are unchanged and this node is the leader, so a new leader can safely start another
+	// rescue.
 	start *topology.State
 }
 
-// Enter implements keyspace.Guard. It closes the gate before reading the state, so it sees every topology acknowledged so far, and
-// later acknowledgements are delayed.
+// Enter implements keyspace.Guard. It closes the ackGate before reading the state, so the state includes every topology
+// acknowledged so far, and later acknowledgements are delayed.
 func (g *orphanGuard) Enter() (keyspace.Permit, error) {
 	g.o.acks.close()
 	permit, err := g.permit()
@@ -134,7 +135,7 @@ func (g *orphanGuard) permit() (keyspace.Permit, error) {
 	}
 	p := keyspace.Permit{Placement: state.Placement(), Left: min(left, maxPermit), Epoch: group.Epoch, Replicas: len(group.Servers) - 1}
 	if group.Promotion != nil {
-		p.Epoch = group.Promoted // using the pending promotion's epoch would mark it as complete
+		p.Epoch = group.Promoted // writing the pending promotion's epoch to the master would mark that promotion as complete
 	}
 	p.Foreign = func(slot int) bool { return state.Slots[slot].Group != 0 && state.Slots[slot].Group != g.group }
 	// Group and migration epochs are written to servers only after a barrier, when every node has applied the promotion or job. An

@@ -77,7 +77,7 @@ func (o *Ops) scale(ctx context.Context, who Caller, r Scale) (Planned, error) {
 	})
 }
 
-// checkScale runs those preflight checks of the eventual rebalance that need no new server.
+// checkScale runs the preflight checks for the rebalance that scaling will start, except those that need the new servers.
 func (o *Ops) checkScale(ctx context.Context, v fleet.View, l topology.Layout) error {
 	if !l.Task.Rebalance || v.State.Unassigned() > 0 {
 		return nil

@@ -71,7 +71,7 @@ type Fleet struct {
 	Machines List[Machine] `json:"machines"`
 }
 
-// Task is a scale, restart or recreation.
+// Task is a scaling operation, a rolling restart or the recreation of a lost group.
 type Task struct {
 	operation.Named
 	ID     uint64 `json:"id"`
@@ -80,7 +80,7 @@ type Task struct {
 	Reason Text   `json:"reason"`
 }
 
-// Machine is a node that runs servers.
+// Machine is a node that runs managed Redis servers.
 type Machine struct {
 	operation.Named
 	Node     string              `json:"node"`
@@ -233,7 +233,8 @@ func (o *Ops) nodeUndrain(ctx context.Context, who Caller, r nodeUndrain) (Notes
 	return Notes{}, err
 }
 
-// checkVacant refuses to remove a node whose servers are in use, or may have a group's only data.
+// checkVacant returns an error if a node must not be removed, because its servers are in use or may hold the only copy of a group's
+// data.
 func (o *Ops) checkVacant(node string) error {
 	s, health := o.cfg.Store.State(), o.cfg.Health()
 	for _, m := range s.Fleet.Servers {

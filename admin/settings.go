@@ -158,7 +158,7 @@ func (o *Ops) configSet(ctx context.Context, who Caller, r configSet) (Notes, er
 	return Notes{}, o.propose(ctx, who, topology.SetAll(r.Settings))
 }
 
-// checkEvents refuses event classes that a master rejects.
+// checkEvents returns an error if any master rejects the given keyspace event classes.
 func (o *Ops) checkEvents(ctx context.Context, events topology.SettingSet) error {
 	s := o.cfg.Store.State()
 	for _, id := range sortedKeys(s.Groups) {

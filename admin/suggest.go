@@ -26,17 +26,17 @@ func suggestOperations() []Operation {
 	}}
 }
 
-// Suggestion is a co-location command that the observed traffic requires.
+// Suggestion is a recommended co-location command, derived from the observed traffic.
 type Suggestion struct {
 	Command Text   `json:"command" doc:"Quoted as for redis-cli; null if no rule can help"`
 	Reason  string `json:"reason" doc:"The observed traffic"`
-	// Arguments is a pointer so that Suggestion stays comparable, which is part of its released API.
+	// Arguments is a pointer so that Suggestion stays comparable with ==, as it is in released versions.
 	Arguments *[]string `json:"arguments,omitempty" resp:"-" doc:"The command as a list of unquoted arguments"`
 }
 
 // record returns the state and its affinity record, merged with the nodes' uncommitted observations.
 func (o *Ops) record(ctx context.Context) (*topology.State, affinity.Record) {
-	unsaved := o.cfg.Affinities(ctx) // read these first, or observations committed in between would be missed
+	unsaved := o.cfg.Affinities(ctx) // read before the state, or observations committed between the two reads would be missed
 	state := o.cfg.Store.State()
 	return state, affinity.Record(state.Affinities).Merge(unsaved)
 }
@@ -62,9 +62,9 @@ func (o *Ops) forget(ctx context.Context, who Caller, _ none) (done Notes, _ err
 	return done, o.propose(ctx, who, topology.AffinitiesSet{})
 }
 
-// separation returns a check for each set of keys that are used together and that the job could separate. With several groups, only
-// scripts and split transactions are affected, since other cross-slot uses already fail. Unless permitted is set, it also returns
-// an error that rejects the job.
+// separation returns a check for each set of keys that clients use together and that the job could place in different groups. If
+// the cluster already has several groups, only scripts and split transactions are affected, because other cross-slot commands
+// already fail. Unless permitted is set, it also returns an error that rejects the job.
 func (o *Ops) separation(ctx context.Context, job topology.JobCreate, permitted bool) (checks []migrate.Check, err error) {
 	state := o.cfg.Store.State()
 	if len(job.Moves) == 0 || state.SoleGroup(job.Moves...) != 0 {
@@ -106,7 +106,8 @@ func separationChecks(texts []string, permitted bool) (checks []migrate.Check, e
 		"no job was created because it would separate keys that are used together (SEPARATE overrides this): %s", strings.Join(texts, " ; "))
 }
 
-// protectScriptKeys refuses to move or delete orphans that a script may still be using in place.
+// protectScriptKeys returns an error if a repair would move or delete orphaned keys that a script may still be using on their
+// current server.
 func (o *Ops) protectScriptKeys(ctx context.Context, r Repair) error {
 	if r.Force || !r.Rescue && !r.Orphans {
 		return nil

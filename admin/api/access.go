@@ -101,7 +101,8 @@ func (a *API) userOf(s *session) *acl.User {
 	return nil
 }
 
-// confirmed reports whether the node can authenticate a user now. The empty name stands for the node's password.
+// confirmed reports whether this node's user data is current enough to authenticate a user. The empty name stands for a login with
+// the node's password.
 func (a *API) confirmed(user string) bool {
 	return user == "" || a.cfg.UsersConfirmed == nil || a.cfg.UsersConfirmed()
 }

@@ -12,7 +12,7 @@ import (
 // index. Scalars, and lists whose length has changed, are sent in full.
 const changedSuffix = "-changes"
 
-// tolerance is the permitted error of a number on the client, as an absolute amount and as a fraction.
+// tolerance is how far the client's copy of a number may drift from the true value: by an absolute amount, and as a fraction.
 type tolerance struct{ by, share float64 }
 
 // volatileFields lists the numbers that change constantly even in an idle cluster. Each is sent only if it exceeds its tolerance or
@@ -31,9 +31,9 @@ func parse(data []byte) (tree any) {
 	return tree
 }
 
-// changesOf computes the delta from was to now. has is the client's value after applying the delta, which may differ from now in
-// volatile fields. changed is false if the delta is empty. whole is true if no delta can express the change, as when an object has
-// lost members.
+// changesOf computes the delta between an old and a new JSON value. The second result is the value that the client holds after
+// applying the delta, which may differ from the new value in volatile fields. The third reports whether the delta is non-empty. The
+// fourth reports whether the new value must be sent in full, as when an object has lost members.
 func changesOf(was, now any) (changes, has any, changed, whole bool) {
 	switch now := now.(type) {
 	case map[string]any:

@@ -34,7 +34,7 @@ func (a *API) events(w http.ResponseWriter, r *http.Request) error {
 		return problemf(http.StatusServiceUnavailable, codeTooMany, "%d event streams are already open", maxStreams).hinted("close some, or use another node")
 	}
 	h := a.hub
-	if who := a.caller(r); !who.User.MayReadAll() { // its events are redacted, so they cannot be shared
+	if who := a.caller(r); !who.User.MayReadAll() { // this user's events are redacted, so they cannot come from the shared hub
 		h = newHub(a.cfg.Ops)
 		h.user = who.User
 		ctx, cancel := context.WithCancel(a.ctx)
@@ -137,7 +137,8 @@ const (
 type topic struct {
 	name string
 	args []string
-	// slow marks a topic that queries the leader. table marks a slow topic that must also be polled on each topology change.
+	// slow is set if the topic queries the leader. The table field is set if a slow topic must also be polled on each topology
+	// change.
 	slow, table bool
 }
 
@@ -194,8 +195,8 @@ type watcher struct {
 	// ready is signalled when pending has events, and closed when the hub stops.
 	ready   chan struct{}
 	pending map[string]event // guarded by the hub's mu
-	// has is the client's current value of each topic, or nil if the client wants full results. Only the stream's goroutine uses
-	// it.
+	// has maps each topic to the value that the client currently holds. It is nil if the client wants full results. Only the
+	// stream's goroutine uses it.
 	has map[string]any
 }
 

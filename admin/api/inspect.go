@@ -28,7 +28,7 @@ func (a *API) showClients(w http.ResponseWriter, r *http.Request) error {
 	return writeValue(w, http.StatusOK, a.cfg.Clients(r.Context(), filter))
 }
 
-// inspectKey is a POST, so that a node without a password shows values only to local requests.
+// inspectKey describes a key. Its route uses POST so that a node without a password shows values only to local requests.
 func (a *API) inspectKey(w http.ResponseWriter, r *http.Request) error {
 	if a.cfg.State == nil {
 		return problemf(http.StatusNotFound, codeNotFound, "this node has no key inspector")

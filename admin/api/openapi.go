@@ -47,7 +47,7 @@ func (a *API) showDocument(w http.ResponseWriter, _ *http.Request) error {
 	return nil
 }
 
-// replicated is the import path of the replicated state's types. Their integer fields are untyped, so the schema is chosen by field
+// replicated is the import path of package topology. Its structs use plain integer fields, so their schemas are chosen by field
 // name.
 var replicated = reflect.TypeFor[topology.SlotMove]().PkgPath()
 
@@ -122,7 +122,7 @@ func (d *describer) route(rt *route) {
 	d.paths[rt.pattern].(object)[strings.ToLower(rt.method)] = about
 }
 
-// startsJob reports whether a reply is either a plan, its first field, or a new job.
+// startsJob reports whether a reply type holds either a dry-run plan, in its first field, or a newly created job.
 func startsJob(reply reflect.Type) bool {
 	return reply == reflect.TypeFor[admin.Moved]() || reply == reflect.TypeFor[admin.RuleChanged]()
 }

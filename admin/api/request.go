@@ -159,8 +159,8 @@ func set(arg admin.Arg, request reflect.Value, texts []string, field json.RawMes
 	return nil
 }
 
-// form returns the route's operation whose arguments match the request. If a route has several operations, one without arguments is
-// selected by a field with its name, such as "auto".
+// form selects the operation whose arguments match the request. If several operations share the route, a request field named after
+// an operation, such as "auto", selects the one that takes no arguments.
 func (rt *route) form(r *http.Request, texts url.Values, fields map[string]json.RawMessage) (*admin.Operation, error) {
 	known, wants := map[string]bool{}, []string{}
 	for _, op := range rt.forms {

@@ -28,8 +28,8 @@ type route struct {
 	defaults url.Values
 }
 
-// timeouts limits requests by kind of operation. The operations have shorter timeouts, so that clients see their errors instead of
-// an HTTP timeout.
+// timeouts holds the HTTP request timeout for each kind of operation. The operations' own timeouts are shorter, so that clients get
+// the operation's error instead of an HTTP timeout.
 var timeouts = [...]time.Duration{admin.TakesNodes: 30 * time.Second, admin.TakesServers: 90 * time.Second, admin.TakesKeys: 11 * time.Minute}
 
 // writeGrace is the extra time allowed for writing the response.

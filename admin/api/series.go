@@ -60,8 +60,8 @@ func sampleOf(nodes []admin.Node, at time.Time) sample {
 	return s
 }
 
-// unreported reports whether a node may be serving without its metrics being known, because its report is late or there is no
-// leader.
+// unreported reports whether a node may be serving clients although its metrics are unknown, because its report is late or there is
+// no leader.
 func unreported(n admin.Node) bool {
 	return n.Figures == (admin.Figures{}) && (n.Up == nil || *n.Up)
 }

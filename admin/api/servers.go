@@ -58,7 +58,7 @@ func serverSampleOf(before, now []ServerFigures, at time.Time) serverSample {
 	return s
 }
 
-// numbers returns a server's metrics, with rates computed since the reading was.
+// numbers returns a server's metrics. Rates are computed relative to the previous reading.
 func (f ServerFigures) numbers(was ServerFigures) (n serverNumbers) {
 	unknown := math.NaN()
 	evicted, hits, cpu := unknown, unknown, unknown

@@ -31,7 +31,8 @@ func (c Config) claim() (release func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	// Without file locks, a new backup is allowed, but a leftover one cannot be proven dead.
+	// If the file system does not support locks, a new backup may proceed, but not over leftover files: their backup may still be
+	// running.
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil && (leftover || errors.Is(err, unix.EWOULDBLOCK)) {
 		lock.Close()
 		return nil, fmt.Errorf("%s: %w: another backup is writing to it (lock: %v)", c.Dir, ErrNotEmpty, err)
@@ -57,7 +58,7 @@ func (c Config) claim() (release func(), err error) {
 }
 
 func (c Config) makeDir() error {
-	// Parents are not created: an unmounted disk would send the data to the wrong file system.
+	// Do not create parent directories: if the backup disk is not mounted, the data would go to the wrong file system.
 	if err := os.Mkdir(c.Dir, 0o700); errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("%w: create the parent directory, or mount its disk", err)
 	} else if err != nil && !errors.Is(err, os.ErrExist) {

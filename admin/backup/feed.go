@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// connectLimit is how long a server may take to connect.
+	// connectLimit is how long a server being restored may take to connect to the feed.
 	connectLimit = 10 * time.Second
 	// secretPrefix marks the masterauth of a server that is being restored.
 	secretPrefix = "codis-restore-"

@@ -25,11 +25,12 @@ import (
 	"codis/router/resp"
 )
 
-// resharder rewrites a backup's RDB files for other groups. Only a server can decode every value, so one of the new masters
-// loads each file in turn, and the copy engine reads its keys into one temporary RDB file per new group. Those are then
-// restored like any backup, with the same verification and rollback.
+// resharder redistributes a backup's RDB files over a different set of groups. Only a Redis server can decode every value, so one
+// of the new masters loads each file in turn, and its keys are read back into one temporary RDB file per new group. The temporary
+// files are then restored like any backup, with the same verification and rollback.
 type resharder struct {
-	// old and files are the backup's files and the new files. was and now map each slot to its old and new group.
+	// old holds the backup's files, and the files field holds the new ones. The "was" and "now" fields map each slot to its old and
+	// new group.
 	old, files []*dataFile
 	was, now   []int
 	placement  *topology.Placement
@@ -74,7 +75,7 @@ func setGroups(e *admin.Export, rows []map[string]any) error {
 
 // reshard fills the new files. The servers have been checked and are empty.
 func (r *restorer) reshard(ctx context.Context) error {
-	// The oldest server writes payloads that the others can load.
+	// Stage on the server with the oldest RDB version, whose payloads all the others can load.
 	stage := slices.MinFunc(r.loaded, func(a, b *server) int { return a.rdbVersion - b.rdbVersion })
 	for _, f := range r.resharder.files {
 		var err error
@@ -160,7 +161,8 @@ func (r *resharder) read(ctx context.Context, s *server) error {
 	return r.readFunctions(ctx, c)
 }
 
-// readOnce reads every key of a database exactly once. SCAN may repeat keys, and a server exits if an RDB file does.
+// readOnce reads every key of a database exactly once. SCAN may return a key twice, and Redis exits when it loads an RDB file with
+// a duplicate key.
 func readOnce(ctx context.Context, c *pipeline.Conn, db int, count audit.Count, visit func(mover.Value) error) error {
 	reader, err := mover.NewReader(ctx, c, mover.Format{})
 	if err == nil {

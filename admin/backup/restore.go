@@ -53,8 +53,8 @@ type restorer struct {
 	resharder *resharder
 	// document is the argument of CODIS.IMPORT.
 	document string
-	// servers lists all servers in cluster.json, and loaded those that receive a file. Replicas load the file directly, which saves
-	// a full sync from their master.
+	// servers lists all servers in cluster.json, and the loaded field lists those that receive an RDB file. Replicas load the file
+	// directly, which saves a full sync from their master.
 	servers, loaded []*server
 }
 

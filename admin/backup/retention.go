@@ -13,7 +13,7 @@ import (
 	"codis/admin"
 )
 
-// seriesName is the time layout of the subdirectories that retention manages. It sorts by age.
+// seriesName is the time layout for the names of the backup subdirectories that retention manages. The names sort chronologically.
 const seriesName = "codis-20060102T150405.000Z"
 
 // Create saves a backup, applies the retention of c.Keep, and records the backup in the cluster.
@@ -44,7 +44,7 @@ func Create(ctx context.Context, c Config) ([]string, error) {
 	return notes, nil
 }
 
-// openSeries returns the backups under c.Dir, newest first. It deletes those that were killed, to free their space.
+// openSeries returns the backups under c.Dir, newest first. It deletes the incomplete backups of killed runs, to free their space.
 func (c Config) openSeries() (series []Config, err error) {
 	if err := c.makeDir(); err != nil {
 		return nil, err

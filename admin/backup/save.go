@@ -166,8 +166,8 @@ func (s *saver) managedAccess(ctx context.Context, e admin.Export) (access admin
 	return access, err
 }
 
-// checkSources compares the servers with the cluster's records. A master whose restart the cluster
-// has not accepted may be empty, and a diverged replica may have reset its error counter.
+// checkSources checks the source servers against the cluster's records, which reveal problems that a server itself does not: a
+// restarted master that the cluster has not accepted may be empty, and a diverged replica may have reset its error counter.
 func (s *saver) checkSources(ctx context.Context) error {
 	text, err := s.Ask(ctx, "CODIS.GROUPS")
 	if err != nil {

@@ -25,7 +25,7 @@ import (
 type server struct {
 	target redis.Target
 	file   *dataFile
-	// master is nil for the group's master.
+	// master is the server that this one replicates from, or nil if this is the group's master.
 	master *server
 	// replID is shared within a group, so that replicas need only a partial resync.
 	replID []byte
@@ -39,9 +39,10 @@ type server struct {
 	settings map[string]string
 
 	feed *feed
-	// staging is set while the server holds file temporarily, for resharding.
+	// staging is set while the server temporarily holds a backup file for resharding.
 	staging bool
-	// filled is set if the server may hold restored data. rewritten is set if its config file may name its master.
+	// filled is set if the server may hold restored data. The rewritten field is set if its config file may contain a replicaof
+	// line.
 	filled, rewritten bool
 	notes             []string
 }
@@ -78,12 +79,12 @@ func (s *server) doWhenLoaded(ctx context.Context, command ...string) (resp.Repl
 	}
 }
 
-// recoverStranded empties a server that still replicates from a killed restore. Its masterauth
-// proves that it was empty before, and it has been a replica since.
+// recoverStranded empties a server that a killed restore left configured as its replica. This is safe: the restore's masterauth
+// proves that the server was empty beforehand, and as a replica it has accepted no writes since.
 func (s *server) recoverStranded(ctx context.Context) error {
 	now, err := audit.Take(ctx, s.target)
 	if err != nil || now.Role != redis.RoleReplica {
-		return nil // check reports unreachable servers
+		return nil // server.check reports an unreachable server later
 	}
 	auth, err := s.doWhenLoaded(ctx, "CONFIG", "GET", "masterauth")
 	if err != nil || len(auth.Array) != 2 || !strings.HasPrefix(auth.Array[1].Text(), secretPrefix) {
@@ -330,7 +331,7 @@ func (s *server) flush(ctx context.Context) error {
 		}
 	}
 	s.filled = false
-	_, _ = s.do(ctx, "FUNCTION", "FLUSH") // unknown before Redis 7
+	_, _ = s.do(ctx, "FUNCTION", "FLUSH") // the command does not exist before Redis 7
 	_, _ = s.do(ctx, "SAVE")              // replaces the received file, which a restart would load
 	return nil
 }

@@ -36,7 +36,8 @@ type snapshot struct {
 	// excluded holds the replicas that must not be used, with the reason.
 	excluded map[string]error
 	master   *resp.Client
-	// source is a healthy replica if there is one, which spares the master a fork, and otherwise the master.
+	// source is the server to snapshot: a healthy replica if there is one, so that the master need not fork, and otherwise the
+	// master.
 	source *resp.Client
 	// stream is a replication connection to source.
 	stream *stream.Snapshot
@@ -133,8 +134,8 @@ func (s *snapshot) close() {
 	}
 }
 
-// beginAll starts all snapshots while every master has paused writes. The timeout and the pauses are equally long, and the pauses
-// start later, so they cannot expire first.
+// beginAll starts all snapshots while writes are paused on every master. Its timeout is as long as the pauses and starts before
+// them, so no pause can expire while it runs.
 func beginAll(ctx context.Context, snapshots []*snapshot) error {
 	tooSlow := fmt.Errorf("%w: the servers took more than %v to start their snapshots", errAgain, maxPause)
 	ctx, cancel := context.WithTimeout(ctx, maxPause)

@@ -26,8 +26,8 @@ func NodeAddrs(c *ucli.Context) (string, error) {
 	return fallbackAddr(defaultAddr, systemConfig)
 }
 
-// fallbackAddr returns the address in the config file at path, unless something listens on
-// preferred: a command meant for a running demo must not reach the installed node.
+// fallbackAddr returns the preferred address if something listens on it, and otherwise the address in the config file at path. This
+// keeps a command meant for a running demo from reaching the installed node.
 func fallbackAddr(preferred, path string) (string, error) {
 	addr, err := config.LocalAddr(path)
 	if addr == preferred || errors.Is(err, os.ErrNotExist) {

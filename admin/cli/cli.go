@@ -325,7 +325,7 @@ func (v *verb) run(s *session, args []string) error {
 // buildCommand returns the operation that the command line selects, and the RESP command to send.
 func (v *verb) buildCommand(s *session, args []string) (*admin.Operation, []string, error) {
 	if v.forms[0].Do.Request == reflect.TypeFor[admin.RuleAdd]() && s.c.IsSet("prefix") && len(args) > 1 {
-		args = slices.Insert(args, 1, "PREFIX") // --prefix a b, as in RESP
+		args = slices.Insert(args, 1, "PREFIX") // accept "--prefix a b", like "PREFIX a b" in RESP
 	}
 	command := append([]string{v.forms[0].Name}, args...)
 	for _, op := range v.forms {

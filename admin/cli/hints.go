@@ -78,7 +78,7 @@ func toCLISyntax(text string) string {
 // namedObjects lists the nouns that are followed by a user-chosen name.
 var namedObjects = []string{"user", "rule", "script", "node", "zone"}
 
-// ruleKeywords are too common to be rewritten outside CODIS.COLOCATE ADD.
+// ruleKeywords lists the keywords that are rewritten as flags only within CODIS.COLOCATE ADD, because they are common elsewhere.
 var ruleKeywords = []string{"DB", "PREFIX", "GROUP"}
 
 // ruleFlags rewrites the tokens that follow CODIS.COLOCATE, and returns how many need no further translation.
@@ -104,8 +104,8 @@ const merged = "\x00"
 // operations caches the operation list, which is consulted for every token of a message.
 var operations = sync.OnceValue(admin.Operations)
 
-// translateToken returns the command-line form of core, the first of tokens without its punctuation. It may modify the following
-// tokens.
+// translateToken returns the command-line form of the first token; core is that token without its punctuation. It may modify the
+// following tokens.
 func translateToken(core string, tokens []string) string {
 	line := core
 	for _, op := range operations() {

@@ -109,7 +109,7 @@ func TestHintsTranslateToValidCommands(t *testing.T) {
 	lines := 0
 	for at, text := range hints(t) {
 		if !left.MatchString(text) || strings.Contains(text, "may follow") || strings.Contains(text, "is not DRYRUN") {
-			continue // the last two concern arguments that the CLI never sends
+			continue // the two excluded messages are about arguments that the CLI never sends
 		}
 		got := toCLISyntax(text)
 		if rest := left.FindString(got); rest != "" && rest != "CODIS.JSON" && rest != "CODIS.PEER" {

@@ -15,7 +15,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// finished reports whether a job has ended. It ignores the state name, which a newer version may have extended.
+// finished reports whether a job has ended. It does not rely on the state name, because a newer version may add states.
 func finished(j admin.Job) bool { return j.EndedAt != nil }
 
 // jobTable formats jobs as a table.

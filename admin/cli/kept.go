@@ -8,7 +8,8 @@ import (
 	"codis/admin"
 )
 
-// showLoss prints what a forced command will lose. The command itself reports any error, and older nodes have no preview.
+// showLoss prints the data that a forced command will lose. It ignores errors: the command itself reports them, and older nodes
+// have no preview.
 func (s *session) showLoss(op *admin.Operation, args []string) {
 	var preview admin.Notes
 	if _, err := s.queryJSON(op, append(slices.Clone(args), "DRYRUN"), &preview); err == nil {

@@ -15,7 +15,8 @@ type LogFile struct {
 	file *os.File // guarded by mu
 }
 
-// LogOutput returns the log destination: the file named by --log-file, or otherwise standard and a nil *LogFile.
+// LogOutput returns the log destination. That is the file named by --log-file if set, and otherwise the given default writer, with
+// a nil *LogFile.
 func (c Config) LogOutput(standard io.Writer) (io.Writer, *LogFile, error) {
 	if c.LogFile == "" {
 		return standard, nil, nil

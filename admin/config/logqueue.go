@@ -12,9 +12,8 @@ const (
 	logBacklog = 4096                   // lines kept while the output is stalled
 )
 
-// LogQueue keeps a stalled log disk or pipe from blocking the node, and with it a failover.
-// Writes are synchronous while the output keeps up. Otherwise lines are queued, and dropped
-// once the queue is full.
+// LogQueue keeps a stalled log disk or pipe from blocking the node, which could delay a failover. Writes are synchronous while the
+// output keeps up. Otherwise lines are queued, and dropped once the queue is full.
 type LogQueue struct {
 	lines   chan logLine
 	pending atomic.Int64

@@ -21,7 +21,7 @@ import (
 	"codis/admin/demo/child"
 )
 
-// ErrInvalid is returned, wrapped, when options are invalid or do not fit the directory.
+// ErrInvalid is returned, wrapped, when options are invalid or conflict with the cluster saved in the directory.
 var ErrInvalid = errors.New("invalid options")
 
 // Options configures a demo.

@@ -8,8 +8,8 @@ import (
 	"codis/admin/demo/child"
 )
 
-// startExternal starts an unmanaged server, for a directory from an earlier release or a shape with too few nodes. The cluster
-// saves the server's role in its config file.
+// startExternal starts an unmanaged Redis server. It is used if the demo directory is from an earlier release, or if there are too
+// few nodes to manage the servers. The cluster saves the server's role in its config file.
 func (d *demo) startExternal(ctx context.Context, addr string) error {
 	dir := filepath.Join(d.Dir, "redis-"+portOf(addr))
 	if err := os.MkdirAll(dir, 0o700); err != nil {

@@ -9,7 +9,7 @@ import (
 	"syscall"
 )
 
-// janitorScript waits for the end of its input, which the kernel also delivers if the parent is killed.
+// janitorScript waits for EOF on its standard input, which arrives even if the parent process is killed.
 const janitorScript = `trap '' HUP INT TERM
 read -r _
 status=0
@@ -32,7 +32,8 @@ type Janitor struct {
 
 func (j *Janitor) logPath() string { return filepath.Join(j.Dir, "janitor.log") }
 
-// Start first waits for the janitor of an earlier run, which would stop the new run's servers.
+// Start starts the janitor process. It first waits for any janitor of an earlier run to exit, because that one would stop this
+// run's servers.
 func (j *Janitor) Start() error {
 	log, err := os.OpenFile(j.logPath(), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {

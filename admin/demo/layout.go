@@ -45,7 +45,8 @@ func (s Shape) httpPort() int {
 
 func (s Shape) servers() int { return s.Groups * (1 + s.Replicas) }
 
-// capacity is each node's share of the servers, plus room to try scaling and healing.
+// capacity returns the number of servers that each node may run: its share of the demo's servers, plus two spare for scaling and
+// replacements.
 func (s Shape) capacity() int { return (s.servers()+s.Nodes-1)/s.Nodes + 2 }
 
 // manageable reports whether the nodes can run the servers. A group's servers never share a node.

@@ -45,7 +45,8 @@ func (d *demo) start(ctx context.Context) error {
 	return WaitServed(ctx, nodes)
 }
 
-// checkServerPorts first stops the servers of an earlier run whose janitor was killed too.
+// checkServerPorts checks that the servers' ports are free, after stopping any servers left by an earlier run whose janitor was
+// killed.
 func (d *demo) checkServerPorts(ctx context.Context) error {
 	if !d.layout.managed() {
 		return nil

@@ -31,7 +31,8 @@ func (t *term) adopt(ctx context.Context, v View) (moved bool, err error) {
 	return true, nil
 }
 
-// moves returns the servers whose recorded node or host is out of date. Each keeps its port if that is free.
+// moves returns the new locations of the servers whose recorded node or host is out of date. Each server keeps its port if the port
+// is free.
 func (v View) moves() (moves []topology.ServerMove) {
 	if v.State.Format < topology.AdoptionFormat {
 		return nil
@@ -56,7 +57,7 @@ func (v View) moves() (moves []topology.ServerMove) {
 	}
 	var displaced []*topology.ServerMove
 	for i, move := range moves {
-		if used[move.Addr] { // for example by a machine that had this host before and is still down
+		if used[move.Addr] { // the address may be taken by a server of a down machine that previously had this host
 			displaced = append(displaced, &moves[i])
 		}
 		used[move.Addr] = true
@@ -76,19 +77,21 @@ func (v View) attached(m topology.ManagedServer) bool {
 	return attached
 }
 
-// holder returns the node that should run a server: the recorded one, unless it cannot and another node has the directory.
+// holder returns the node that should run a server. That is the recorded node, unless it is down or has lost the server and another
+// node has the server's directory.
 func (v View) holder(m topology.ManagedServer) string {
 	if _, up := v.Reports[m.Node]; up && !v.orphaned(m) {
 		return m.Node
 	}
-	// Servers outlive their nodes, so a directory without a process is only a copy while the server responds.
+	// A server keeps running when its node stops. While it still responds, a directory without a process on another node is only a
+	// copy.
 	down := m.Phase == topology.ServerMember && v.Health[m.Addr].State == probe.StateDown
 	idle := down || m.Phase != topology.ServerMember && (v.orphaned(m) || v.State.Fleet.Awaits(m.Node))
 	usable := []supervisor.Claim{supervisor.ClaimRunning}
 	if idle {
 		usable = append(usable, supervisor.ClaimStopped)
 	}
-	if down && v.orphaned(m) { // the original cannot return
+	if down && v.orphaned(m) { // the original directory is lost, so even an outdated copy is usable
 		usable = append(usable, supervisor.ClaimOutdated)
 	}
 	for _, claim := range usable {
@@ -110,7 +113,7 @@ func (t *term) expireAwaited(ctx context.Context, s *topology.State, now time.Ti
 		}
 		text := fmt.Sprintf("waiting for node %s to rejoin with its servers; if it is permanently lost, run CODIS.NODE REMOVE %s", id, id)
 		if grace > 0 && now.Sub(since[id]) > grace {
-			// The epoch protects a node that has just rejoined under this ID.
+			// ExpectEpoch prevents the removal of a node that has just rejoined under this ID.
 			text = updating(t.commit(ctx, topology.Command{ExpectEpoch: s.Epoch, Body: topology.NodeRemove{ID: id}}))
 		}
 		waiting = append(waiting, text)

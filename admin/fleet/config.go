@@ -68,7 +68,7 @@ func (v View) beginTrial(r ConfigChange) (Change, error) {
 	l.Trial = topology.ConfigTrial{}
 	limit, _ := topology.ParseBytes(r.Value)
 	for _, m := range v.members() {
-		// A replica ignores maxmemory, so the trial would not show this.
+		// Replicas ignore maxmemory, so the trial on a replica would not reveal a limit below current usage.
 		if used := v.Health[m.Addr].Counted; r.Name == "maxmemory" && limit > 0 && limit < used && !r.Force {
 			return Change{}, operation.Refuse(operation.CodeServer, "FORCE sets it anyway", "server %s uses %s, so it would evict keys or reject writes", m.Addr, bytesize.Format(used))
 		}
@@ -98,7 +98,7 @@ func (c *Controller) awaitConfig(ctx context.Context, servers []topology.Managed
 			return problems
 		}
 		select {
-		case <-time.After(busyInterval): // reports send no notification
+		case <-time.After(busyInterval): // poll, because a new node report triggers no notification
 		case <-ctx.Done():
 			return problems
 		}

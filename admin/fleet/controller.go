@@ -28,7 +28,8 @@ const (
 	busyInterval = 100 * time.Millisecond
 	idleInterval = time.Second
 	stepTimeout  = time.Minute
-	// A failed step is retried after retryAfter, needs an operator after blockedAfter, and fails its task after failAfter.
+	// A failed step is retried after retryAfter. If it keeps failing, it is reported as blocked after blockedAfter, and its task
+	// fails after failAfter.
 	blockedAfter = 5 * time.Second
 	retryAfter   = time.Second
 	failAfter    = 30 * time.Second
@@ -39,9 +40,9 @@ const (
 // Operations are the admin operations that the controller uses, with their usual checks.
 type Operations struct {
 	AddGroup func(ctx context.Context, master topology.ManagedServer) error
-	// Promote is a switchover. Its reason appears in the history.
+	// Promote performs a switchover to m, and records the reason in the history.
 	Promote func(ctx context.Context, m topology.ManagedServer, reason string) error
-	// Replace installs an empty master.
+	// Replace makes an empty server the master of its group.
 	Replace func(context.Context, topology.ManagedServer) error
 	// Rebalance assigns the slots or starts a job, and reports whether they were already distributed.
 	Rebalance func(context.Context, topology.Task) (balanced bool, err error)
@@ -54,14 +55,15 @@ type Config struct {
 	Reports func() map[string]supervisor.Report
 	Survey  func(context.Context) map[string]supervisor.Report
 	Health  func() map[string]probe.Health
-	// Held reports whether package failover keeps a server from replicating. It may be nil, and must not block.
+	// Held reports whether the failover controller is deliberately keeping a server from replicating. It may be nil, and must not
+	// block.
 	Held func(addr string) bool
 	// Probe requests an immediate probe of servers.
 	Probe  func(addrs ...string)
 	Logger *slog.Logger
 }
 
-// Controller accepts requests, and reconciles while Run is running.
+// Controller manages the fleet of servers. It accepts layout requests at any time, and carries them out while Run is running.
 type Controller struct {
 	cfg Config
 	log *slog.Logger
@@ -70,7 +72,7 @@ type Controller struct {
 	progress atomic.Pointer[Progress]
 }
 
-// Progress is the outcome of the last round.
+// Progress is the outcome of the last reconciliation round.
 type Progress struct {
 	// Activity lists the steps in progress and the pending conditions. Blocked lists the problems that need an operator.
 	Activity, Blocked []string
@@ -82,7 +84,7 @@ func New(cfg Config) *Controller {
 	return &Controller{cfg: cfg, log: cfg.Logger.With("component", "fleet")}
 }
 
-// Progress returns the zero value on followers.
+// Progress returns the outcome of the last reconciliation round, or the zero value on a follower.
 func (c *Controller) Progress() Progress {
 	if p := c.progress.Load(); p != nil {
 		return *p
@@ -95,16 +97,16 @@ func (c *Controller) View() View {
 	return View{State: c.cfg.Store.State(), Reports: c.cfg.Reports(), Health: c.cfg.Health(), gone: c.Progress().gone, held: c.cfg.Held}
 }
 
-// term is the controller's state during one leadership term. Losing it only restarts timers.
+// term is the controller's state during one leadership term. It need not survive a leader change, which merely restarts its timers.
 type term struct {
 	*Controller
 	ops   Operations
 	began time.Time
-	// down and unready hold the time at which each server entered that condition, by server ID.
+	// The down and unready maps record since when each server has been down or not ready, by server ID.
 	down, unready map[string]time.Time
 	// awaited holds the time at which the wait for each node started, by node ID.
 	awaited map[string]time.Time
-	// failedStarts is keyed by address, so that the next attempt uses another port.
+	// failedStarts records failed server starts by address, so that the next attempt uses another port.
 	failedStarts map[string]failedStart
 
 	tasks *tasks.Runner[task]
@@ -128,7 +130,7 @@ func (c *Controller) Run(ctx context.Context, ops Operations) {
 	defer c.progress.Store(nil)
 	t := &term{Controller: c, ops: ops, began: time.Now(), failedStarts: map[string]failedStart{}, failures: map[task]failure{},
 		tasks: tasks.New[task](tasks.Config{Tick: idleInterval, Backoff: retryAfter, MaxBackoff: retryAfter})}
-	soon := time.AfterFunc(busyInterval, t.tasks.Wake) // reports and probes send no notification
+	soon := time.AfterFunc(busyInterval, t.tasks.Wake) // poll, because new reports and probe results trigger no notification
 	defer soon.Stop()
 	t.tasks.Run(ctx, func(ctx context.Context) {
 		if c.cfg.Store.State().Fleet.Revision == 0 {
@@ -145,7 +147,7 @@ func (c *Controller) Run(ctx context.Context, ops Operations) {
 	}, changed)
 }
 
-// observe adds the expired timers to the current view.
+// observe updates the per-server timers, and returns v with the servers marked that have been down or syncing for too long.
 func (t *term) observe(v View, now time.Time) View {
 	v.gone, v.stalled, v.failures = map[string]bool{}, map[string]bool{}, map[string]string{}
 	down, unready := map[string]time.Time{}, map[string]time.Time{}
@@ -179,7 +181,8 @@ func (t *term) observe(v View, now time.Time) View {
 	return v
 }
 
-// round records what has happened, and then starts the steps that are safe now. Steps run until leading is done.
+// round runs one reconciliation round: it records completed work, and then starts the steps that are safe now. The steps are
+// cancelled when leadership ends.
 func (t *term) round(leading context.Context, v View) (p Progress) {
 	ctx, cancel := context.WithTimeout(leading, stepTimeout)
 	defer cancel()
@@ -220,7 +223,7 @@ func (t *term) round(leading context.Context, v View) (p Progress) {
 	return p
 }
 
-// Updating is the activity between two steps.
+// Updating is the activity text shown between two steps.
 const Updating = "updating the layout"
 
 func updating(err error) string {

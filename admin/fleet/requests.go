@@ -22,7 +22,7 @@ var (
 	ErrUnmanaged = &topology.Error{Code: topology.CodeNoServer, Message: "the cluster has no managed servers", Hint: "start nodes with --servers, then run CODIS.SCALE"}
 )
 
-// Request computes a new layout from the current view, or refuses.
+// Request computes a new layout from the current view, or returns an error that rejects the request.
 type Request func(View) (Change, error)
 
 // Change is a new layout and the steps that are expected to follow.
@@ -45,7 +45,7 @@ func (c *Controller) evaluate(reports map[string]supervisor.Report, r Request) (
 	return r(v)
 }
 
-// Submit commits a request. It evaluates it again if the layout has changed meanwhile.
+// Submit evaluates a request and commits the result. If the layout has changed in the meantime, it evaluates the request again.
 func (c *Controller) Submit(ctx context.Context, who string, r Request) (Change, error) {
 	reports := c.cfg.Survey(ctx)
 	for {
@@ -93,7 +93,8 @@ func (v View) beginTask(kind topology.TaskKind) (topology.Layout, error) {
 
 // Scale is the desired size of the cluster.
 type Scale struct {
-	// Groups includes external groups; 0 leaves the groups and slots as they are. A nil Replicas is unchanged.
+	// Groups is the total number of groups, including external ones; 0 leaves the groups and slots unchanged. A nil Replicas keeps
+	// the current replica count.
 	Groups   int
 	Replicas *int
 	// Convert replaces the external groups with managed ones. Separate is as in topology.Task.
@@ -124,7 +125,7 @@ func (v View) Scale(r Scale) (Change, error) {
 		l = configured(l, topology.SettingSet{Name: "maxmemory", Value: fmt.Sprintf("%dmb", max(1, v.memoryShare()>>20))})
 	}
 	l.Task.Rebalance, l.Task.Separate = r.Groups > 0 || r.Convert, r.Separate
-	if r.Convert && !first && r.Groups == 0 { // an interrupted conversion would double the cluster
+	if r.Convert && !first && r.Groups == 0 { // after an interrupted conversion, the default would count both the old and the new groups
 		return Change{}, operation.Refuse(topology.CodeBadArg, "set it with GROUPS", "the cluster already has managed groups, so the final number of groups is required")
 	}
 	r.Groups = cmp.Or(r.Groups, len(s.Groups))
@@ -166,8 +167,8 @@ func chooseGroups(s *topology.State, r Scale) (add, remove []int, err error) {
 	return add, append(remove, managed[min(wanted, len(managed)):]...), nil
 }
 
-// memoryShare returns the maxmemory that fits on every host at full capacity. Half of the memory is left for forks,
-// buffers and the node.
+// memoryShare returns the largest per-server maxmemory that fits on every host when it runs its maximum number of servers. Half of
+// the memory is left for forks, buffers and the node.
 func (v View) memoryShare() (least int64) {
 	capacity := map[string]int64{}
 	for id, r := range v.Reports {
@@ -245,7 +246,7 @@ type Drain struct {
 	All, Force bool
 }
 
-// Drain starts a drain. Unlike a task, it is possible at any time.
+// Drain starts draining a node. Unlike a new task, a drain may start while a task is running.
 func (v View) Drain(r Drain) (Change, error) {
 	if !v.State.Settings.Bool("server-automation") {
 		return Change{}, errPaused
@@ -273,14 +274,14 @@ func (v View) Undrain(node string) (Change, error) {
 	return changeTo(undrained(v.State.Fleet.Layout, node), "node %s is no longer drained", node), nil
 }
 
-// Recreate starts a task that serves a lost group's slots again, without their keys.
+// Recreate starts a task that gives a permanently lost group a new, empty master, so that its slots are served again.
 func (v View) Recreate(group int) (Change, error) {
 	l, err := v.beginTask(topology.TaskRecreate)
 	l.Task.Add = []int{group}
 	return changeTo(l, "group %d: recreating it without its data", group), cmp.Or(err, v.checkLost(group))
 }
 
-// checkLost returns an error unless no server of a group can ever return.
+// checkLost returns an error if any server of the group could still return.
 func (v View) checkLost(group int) error {
 	if !v.State.Fleet.Manages(group) {
 		return operation.Refuse(topology.CodeNoGroup, "CODIS.SERVERS lists them", "group %d has no managed servers", group)

@@ -75,7 +75,8 @@ func (t *term) makeMaster(ctx context.Context, m topology.ManagedServer) error {
 	return send(ctx, t.cfg.Store.State(), m, "REPLICAOF", "NO", "ONE")
 }
 
-// attach only commits the membership. Package failover then starts the replication, fenced against former leaders.
+// attach adds a server to its group in the topology. The failover controller then starts replication, with fencing against former
+// leaders.
 func (t *term) attach(ctx context.Context, s *topology.State, m topology.ManagedServer) error {
 	if err := send(ctx, s, m, "PING"); err != nil {
 		return err
@@ -98,7 +99,7 @@ func (t *term) detach(ctx context.Context, v View, m topology.ManagedServer) err
 	s, g := v.State, v.State.Groups[m.Group]
 	replicas := min(max(s.Fleet.Replicas, int(s.Settings.Int("durability-replicas"))), len(g.Servers)-2)
 	if v.orphaned(m) && v.Condition(m) == plan.Unavailable {
-		replicas = 0 // it holds no usable copy
+		replicas = 0 // the server has no usable data, so detaching it costs no redundancy
 	}
 	verdict := failover.Assess(ctx, s, g.ID, failover.Step{Action: failover.StepDetach, Addr: m.Addr, Replicas: replicas, Durable: true}, v.Health)
 	if verdict.Refusal != nil {
@@ -127,7 +128,8 @@ func (t *term) rebalance(ctx context.Context, s *topology.State) error {
 	return t.setLayout(ctx, l, "")
 }
 
-// deleteGroup keeps the directories of a group that still has keys, such as orphans, which no migration moves.
+// deleteGroup deletes a group. It keeps the servers' directories if they still hold keys, such as orphaned keys, which no migration
+// moves.
 func (t *term) deleteGroup(ctx context.Context, s *topology.State, g topology.Group) error {
 	command := topology.Command{ExpectGroupEpoch: g.Epoch, Body: topology.GroupDel{ID: g.ID}}
 	if !s.Fleet.Manages(g.ID) {
@@ -149,7 +151,7 @@ func (t *term) deleteGroup(ctx context.Context, s *topology.State, g topology.Gr
 	return t.commit(ctx, command)
 }
 
-// recreate takes the next step toward an empty master for a lost group. Healing then restores its replicas.
+// recreate takes the next step in giving a lost group a new, empty master. Normal reconciliation then restores its replicas.
 func (t *term) recreate(ctx context.Context, v View, c plan.Cluster) error {
 	f := v.State.Fleet
 	group := f.Task.Add[0]

@@ -29,12 +29,12 @@ type failure struct {
 	err         error
 }
 
-// postponed wraps a condition for which a step waits indefinitely.
+// postponed wraps an error that makes a step wait indefinitely instead of failing.
 type postponed struct{ error }
 
 // start starts a task unless it is running or waiting for a retry, and returns the outcome of its earlier attempts.
 func (t *term) start(ctx context.Context, id task, do func(context.Context) error) failure {
-	if !t.active[id] { // otherwise it may have finished since, and the view would lack its result
+	if !t.active[id] { // a task that was active when the view was taken may have just finished, and must not be repeated based on that stale view
 		t.tasks.Start(ctx, tasks.Task[task]{Key: id, Rest: busyInterval, Do: func(ctx context.Context) error { return t.attempt(ctx, id, do) }})
 	}
 	return t.failed()[id]
@@ -67,7 +67,8 @@ func (t *term) failed() map[task]failure {
 	return maps.Clone(t.failures)
 }
 
-// plan returns the next round, and its steps together with those that are still running. It marks the latter's groups in c as busy.
+// plan returns the planner's next round, and a list of the new steps and those still running. Groups with a running step are marked
+// as busy in c.
 func (t *term) plan(c plan.Cluster) (next plan.Round, steps []task) {
 	running := slices.DeleteFunc(slices.Collect(maps.Keys(t.active)), func(id task) bool { return id.chore != "" })
 	slices.SortFunc(running, func(a, b task) int { return a.Group - b.Group })
@@ -94,7 +95,8 @@ func (t *term) takeSteps(ctx context.Context, v View, c plan.Cluster, steps []ta
 		if id.Action != plan.Create && id.Action != plan.Restart {
 			t.start(ctx, id, do)
 		} else if time.Since(t.failed()[id].last) >= retryAfter {
-			// These only commit, and the next plan must include their claim on capacity and on the cluster's one full sync.
+			// Create and Restart only commit a change, so run them synchronously. The next plan must see the capacity that they
+			// use, and that a full sync has begun.
 			_ = t.attempt(ctx, id, do)
 		}
 		text, f := id.text, t.failed()[id]

@@ -17,7 +17,7 @@ import (
 // track updates the layout to reflect finished trials, drains, jobs and restarts. It commits at most one change per call.
 func (t *term) track(ctx context.Context, v View) error {
 	l := v.State.Fleet.Layout
-	if l.Trial.Server != "" && t.trial.TryLock() { // left over from a previous leader
+	if l.Trial.Server != "" && t.trial.TryLock() { // the config trial was left over by a previous leader
 		defer t.trial.Unlock()
 		l.Trial = topology.ConfigTrial{}
 		return t.setLayout(ctx, l, "")
@@ -75,8 +75,8 @@ func (t *term) trackRestart(ctx context.Context, v View) error {
 	return t.setLayout(ctx, l, "")
 }
 
-// restartPostponed reports whether the group has lost the redundancy for a requested restart, so that MayStop refuses it. The
-// request must then be withdrawn, because it blocks every new server.
+// restartPostponed reports whether a server's requested restart has become unsafe because its group has lost redundancy, so that
+// MayStop refuses it. The request must then be withdrawn, because no new server is created while it is pending.
 func (v View) restartPostponed(m topology.ManagedServer) bool {
 	ordered := v.State.Fleet.Task.RunID
 	return ordered != "" && v.Status(m).RunID == ordered && v.needed(m, nil)
@@ -124,7 +124,7 @@ func (t *term) abandon(ctx context.Context, v View, m topology.ManagedServer) er
 	wanted := f.Manages(m.Group) || !exists && slices.Contains(f.Task.Add, m.Group)
 	failure := v.Status(m).Error
 	for step, failed := range t.failed() {
-		if step.Server == m.ID && step.chore == "" && !failed.first.IsZero() && failed.last.Sub(failed.first) > failAfter { // for example because a firewall blocks its port
+		if step.Server == m.ID && step.chore == "" && !failed.first.IsZero() && failed.last.Sub(failed.first) > failAfter { // e.g. a firewall blocks the server's port
 			failure = failed.err.Error()
 		}
 	}
@@ -143,8 +143,8 @@ func (t *term) abandon(ctx context.Context, v View, m topology.ManagedServer) er
 	return nil
 }
 
-// retire lets a node stop a detached server. The machine may have been down for a long time, so whether the data is still redundant
-// is decided only now.
+// retire marks a detached server to be stopped by its node. It decides only now whether the server's data is redundant, because the
+// machine may have been down for a long time.
 func (t *term) retire(ctx context.Context, v View, m topology.ManagedServer) error {
 	s := v.State
 	if g, exists := s.Groups[m.Group]; exists && !m.Keep && !v.orphaned(m) {
@@ -156,12 +156,12 @@ func (t *term) retire(ctx context.Context, v View, m topology.ManagedServer) err
 			return verdict.Refusal
 		}
 	}
-	// No node may still read from it, or count it for durability-replicas.
+	// Wait until no node reads from the server or counts it toward durability-replicas.
 	if _, err := t.cfg.Store.Barrier(ctx, s.Epoch); err != nil {
 		return err
 	}
 	if v.orphaned(m) {
-		_ = send(ctx, s, m, "SHUTDOWN", "NOSAVE") // no node can stop it; success closes the connection
+		_ = send(ctx, s, m, "SHUTDOWN", "NOSAVE") // no node is left to stop the server; ignore the error, since a successful SHUTDOWN closes the connection
 	}
 	return t.advance(ctx, m, topology.ServerRetired)
 }

@@ -14,7 +14,8 @@ import (
 	"codis/raftstore/topology"
 )
 
-// maxLag is how far a replica that counts as ready may be behind, in bytes. MayStop makes the exact check.
+// maxLag is the maximum replication lag, in bytes, at which a replica counts as ready. MayStop makes an exact check before a server
+// is stopped.
 const maxLag = 64 << 20
 
 // View is a snapshot of the state, the nodes' reports and the probes. Its methods are pure.
@@ -23,14 +24,14 @@ type View struct {
 	// Reports is keyed by node ID, and Health by address.
 	Reports map[string]supervisor.Report
 	Health  map[string]probe.Health
-	// gone and stalled have the IDs of servers that have been down, or syncing, for too long.
+	// The gone and stalled sets hold the IDs of servers that have been down for too long and syncing for too long, respectively.
 	gone, stalled map[string]bool
 	// failures has the error of each node on which a new server has just failed.
 	failures map[string]string
 	held     func(addr string) bool
 }
 
-// with returns the view under another layout.
+// with returns a copy of the view that uses the given layout.
 func (v View) with(l topology.Layout) View {
 	s := *v.State
 	s.Fleet.Layout = l
@@ -88,7 +89,8 @@ func (v View) release(addr string) supervisor.Release {
 	return ""
 }
 
-// problem returns why a group's master cannot be trusted to have its newest data. Package failover resolves that first.
+// problem returns the reason why a group's master may lack the group's newest data, or "". The failover controller must resolve the
+// problem before the group is changed.
 func (v View) problem(g topology.Group) string {
 	switch h := v.Health[g.Master]; {
 	case g.Promotion != nil:
@@ -114,7 +116,7 @@ func (v View) Condition(m topology.ManagedServer) plan.State {
 		return plan.Syncing
 	case m.Addr == g.Master && v.problem(g) == "", v.inSync(m):
 		return plan.Ready
-	case v.held != nil && v.held(m.Addr): // it is not syncing, so it must not delay other groups
+	case v.held != nil && v.held(m.Addr): // a held replica is not syncing, so it must not delay the syncs of other groups
 		return plan.Behind
 	case !v.stalled[m.ID] && (h.State == probe.StateUnknown || h.State == probe.StateLoading || recorded != h.RunID && h.State.Alive()):
 		return plan.Syncing
@@ -179,7 +181,7 @@ func (v View) group(id int, members []topology.ManagedServer, machines map[strin
 	group := plan.Group{ID: id, Empty: slotsOf(v.State, id) == 0, Remove: slices.Contains(f.Task.Remove, id), Unfit: map[int]bool{}}
 	g, exists := v.State.Groups[id]
 	if exists {
-		group.Master, group.Problem = g.Master, v.problem(g) // the address stands for an external master
+		group.Master, group.Problem = g.Master, v.problem(g) // an external master has no server ID, so use its address
 	}
 	data := v.release(g.Master)
 	for _, m := range members {
@@ -234,7 +236,7 @@ func (v View) Drained(node string) bool {
 	})
 }
 
-// needed reports whether a group would refuse writes without a replica and the drained nodes.
+// needed reports whether m's group would have too few ready servers to accept writes if m and all drained nodes were down.
 func (v View) needed(m topology.ManagedServer, drains map[string]topology.Drain) bool {
 	others := 0
 	for _, o := range v.State.Fleet.Servers {

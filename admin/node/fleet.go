@@ -62,7 +62,8 @@ func (n *Node) startFleet(context.Context, *config.Ports) error {
 	return nil
 }
 
-// held resolves n.promoter at call time, because the failover controller is created after the fleet controller.
+// held reports whether the failover controller keeps a server from replicating. It reads n.promoter at call time, because that
+// controller is created after the fleet controller.
 func (n *Node) held(addr string) bool { return n.promoter.Held(addr) }
 
 // reconcile runs the fleet controller on the leader. It waits for n.ops first, because a node can be elected during startup.

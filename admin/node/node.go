@@ -126,7 +126,7 @@ type Node struct {
 	prober   *probe.Prober
 	masters  masterDates
 	received reportCache
-	reported chan struct{} // signaled when received may be outdated
+	reported chan struct{} // signaled when the cached node reports may be outdated
 	leads    atomic.Bool
 	mover    *migrate.Controller
 	promoter *failover.Controller

@@ -25,7 +25,8 @@ import (
 type report struct {
 	Stats *admin.Figures `json:"stats,omitempty"`
 	Down  []probe.Down   `json:"down,omitempty"`
-	// Accounts is nil unless the write loss of a failover has yet to be bounded.
+	// Accounts holds this node's counts of acknowledged writes. It is set only while the leader needs them to bound the write loss
+	// of a failover.
 	Accounts *failover.Accounts `json:"accounts,omitempty"`
 	// TLSError and LastReply are the results of tlsError and lastReply.
 	TLSError  string         `json:"tls_error,omitempty"`
@@ -83,7 +84,7 @@ func (n *Node) accounts() *failover.Accounts {
 	if r == nil {
 		return nil
 	}
-	drained := r.AckedEpoch() // read first: the counts are then final for masters replaced up to this epoch
+	drained := r.AckedEpoch() // read before the counts, so that they are final for every master replaced up to this epoch
 	return failover.AccountsOf(n.store.State(), drained, n.prober.Snapshot(), r.Acknowledged)
 }
 
@@ -158,7 +159,7 @@ func (n *Node) errorRates(rates []router.ErrorRate) admin.List[admin.ErrorRate] 
 		e := admin.ErrorRate{Code: r.Code, PerSecond: r.PerSecond}
 		if id, _, known := state.FindServer(r.Server); known {
 			if r.Code == "MISCONF" && r.Server != state.Groups[id].Master {
-				continue // the warning would blame the new master
+				continue // the error is not from the current master, which the warning would wrongly blame
 			}
 			group := int64(id)
 			e.Group = &group
@@ -254,7 +255,7 @@ func (n *Node) unreachableServers() []probe.Down {
 	return probe.Silent(n.prober.Snapshot(), time.Now(), n.probeTimeouts().Down/2)
 }
 
-// poll returns the unreachable servers that each voter with a valid lease has reported to the leader.
+// poll returns, for each voter with a valid lease, the servers that it has reported to the leader as unreachable.
 func (n *Node) poll() probe.Poll {
 	status := n.store.Status()
 	reports := n.received.read(n.store.Reports())

@@ -24,7 +24,7 @@ const (
 )
 
 // pruneScriptUsers deletes the script users of deleted ACL users and removed nodes from all servers, until ctx is canceled. It
-// requires format 7, because the names that older nodes create identify neither the user nor the node.
+// requires state format 7, because the names that older nodes create identify neither the user nor the node.
 func (n *Node) pruneScriptUsers(ctx context.Context) {
 	tick := time.NewTicker(pruneGrace)
 	defer tick.Stop()
@@ -68,7 +68,7 @@ func pruneServer(ctx context.Context, server redis.Target, state func() *topolog
 	for _, name := range list.Array {
 		names = append(names, name.Text())
 	}
-	s := state() // read after the list, so that it contains the owner of every new user
+	s := state() // read after listing the script users, so that the state includes the owner of any that was just created
 	obsolete := acl.ObsoleteScriptUsers(names, maps.Keys(s.Users), maps.Keys(s.Nodes))
 	if len(obsolete) == 0 {
 		return err
@@ -76,7 +76,7 @@ func pruneServer(ctx context.Context, server redis.Target, state func() *topolog
 	if _, err := c.Do(ctx, append([]string{"ACL", "DELUSER"}, obsolete...)...); err != nil || !slices.ContainsFunc(obsolete, isFromFormat6) {
 		return err
 	}
-	// If the server has saved such a user to its config file, it may be unable to restart until the file is rewritten.
+	// A script user from state format 6 that was saved to the config file may keep the server from restarting, so rewrite the file.
 	stats, err := c.Do(ctx, "INFO", "commandstats")
 	if strings.Contains(stats.Text(), "cmdstat_config|rewrite:") {
 		_, err = c.Do(ctx, "CONFIG", "REWRITE")

@@ -124,7 +124,7 @@ func (s *slowlog) raw() (entries [][]string) {
 
 func withClient(args []string) bool { return len(args) > 2 && address.MatchString(args[len(args)-2]) }
 
-// follows reports whether the entry id directly follows the entry before, given that IDs descend.
+// follows reports whether two entry IDs are consecutive. SLOWLOG GET lists IDs in descending order.
 func follows(before, id string) bool {
 	a, _ := strconv.ParseInt(before, 10, 64)
 	b, _ := strconv.ParseInt(id, 10, 64)

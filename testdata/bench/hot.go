@@ -23,7 +23,8 @@ const (
 	maxSeen, minOfLimit = 1.0, 0.8
 )
 
-// hotRoute is a way of reading the hot key: directly, or through nodes that share the connections.
+// hotRoute is a way of reading the hot key: directly from the server, or through nodes among which the client connections are
+// divided.
 type hotRoute struct {
 	name    string
 	targets []target

@@ -19,7 +19,7 @@ type bench struct {
 	options
 	lab     *lab.Lab
 	nodes   []string
-	running []*lab.Node   // the processes of nodes
+	running []*lab.Node   // the nodes' processes
 	masters [2]*lab.Redis // of groups 1 and 2
 	spare   *lab.Redis
 	// at is the index of the master that currently has the keys.

@@ -67,7 +67,7 @@ func (d dataset) load(ctx context.Context, addr string) error {
 			kind := kinds[i%len(kinds)]
 			commands = append(commands, append([]string{kind.command, key(i)}, kind.args...))
 		}
-		if _, err := c.Pipeline(ctx, commands...); err != nil { // measure verifies the key count
+		if _, err := c.Pipeline(ctx, commands...); err != nil { // the replies need no check: dataset.measure verifies the key count
 			return err
 		}
 	}

@@ -11,9 +11,9 @@ import (
 type Cluster struct {
 	Machines []Machine
 	Groups   []Group
-	// External are the IDs of external groups to delete after the rebalance.
+	// External lists the IDs of external groups to delete after the rebalance.
 	External []int
-	// Replicas is the desired number per group. Durability is how many must stay in sync for writes to succeed.
+	// Replicas is the desired number of replicas per group. Durability is how many must stay in sync for writes to succeed.
 	Replicas, Durability int
 	// Rebalance means that the slots are not distributed yet.
 	Rebalance bool
@@ -26,7 +26,7 @@ type Machine struct {
 	ID, Host, Zone string
 	// Capacity is how many servers it may run. Stopping counts those that have left their groups but still run.
 	Capacity, Stopping int
-	// Problem is why it cannot take servers; empty if it can.
+	// Problem is the reason why the machine cannot take servers, or empty if it can.
 	Problem string
 	// Drained machines get no servers and give up their masters.
 	Drained bool
@@ -41,13 +41,14 @@ type Group struct {
 	Servers []Server
 	// Problem is why the group must not be changed, such as an unreachable master.
 	Problem string
-	// Busy means that a step for the group is in progress. It gets no other, and no cluster-wide step is planned.
+	// Busy is set while a step for the group is in progress. No further step is planned for the group, and no cluster-wide step
+	// either.
 	Busy bool
 	// Empty groups have no slots, so their full syncs cost nothing.
 	Empty bool
 	// Remove marks a group to delete after the rebalance.
 	Remove bool
-	// Unfit has the machines whose executable cannot read the group's data.
+	// Unfit is the set of machines whose Redis version cannot read the group's data.
 	Unfit map[int]bool
 }
 
@@ -64,7 +65,7 @@ type Server struct {
 	Leaving bool
 	// Outdated servers need a restart.
 	Outdated bool
-	// Newer means that another server of the group could not replicate from it.
+	// Newer is set if the server's version is too new for another server of the group to replicate from it.
 	Newer bool
 }
 

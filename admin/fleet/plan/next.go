@@ -8,9 +8,9 @@ import (
 // Round is the result of Next. The cluster has converged if all fields are empty.
 type Round struct {
 	Steps []Step
-	// Waiting describes conditions that are expected to pass.
+	// Waiting describes temporary conditions that the planner is waiting on.
 	Waiting []string
-	// NoRoom are the groups that need a server that no machine can take.
+	// NoRoom lists the groups that need another server, for which no machine has room.
 	NoRoom []int
 }
 
@@ -21,18 +21,18 @@ func (r Round) Converged() bool { return len(r.Steps)+len(r.Waiting)+len(r.NoRoo
 type planner struct {
 	Cluster
 	Round
-	// used and masters count the servers and the masters on each machine.
+	// The used and masters slices hold the number of servers and the number of masters on each machine.
 	used, masters []int
 	// syncing is set while a full sync of a group with slots is in progress or planned.
 	syncing bool
-	// restarting is the ID of the current group of a rolling restart.
+	// restarting is the ID of the group that a rolling restart is currently working on.
 	restarting int
 }
 
 // Next returns the steps that are safe now. It does not modify c.
 func Next(c Cluster) Round {
 	p := newPlanner(c)
-	// The groups with the fewest copies get the full sync first.
+	// Plan the groups with the fewest copies first, because only one full sync runs at a time.
 	for _, urgent := range []bool{true, false} {
 		for i := range c.Groups {
 			if g := &c.Groups[i]; !g.Busy && urgent == (g.count(func(s Server) bool { return s.State == Ready }) == 1) {
@@ -135,13 +135,13 @@ func (p *planner) group(g *Group) {
 
 func (p *planner) wait(g *Group, s *Server) {
 	state := s.State
-	if state == Started { // it waits for the rest of its new group
+	if state == Started { // report it as starting: it is waiting for the other servers of its new group
 		state = Starting
 	}
 	p.Waiting = append(p.Waiting, fmt.Sprintf("group %d: the server on %s is %s", g.ID, p.name(s.Machine), state))
 }
 
-// successor returns the best next master among the servers in a state; nil if there is none.
+// successor returns the best promotion candidate among the group's servers in the given state, or nil if there is none.
 func (p *planner) successor(g *Group, state State) (best *Server) {
 	for i, s := range g.Servers {
 		if s.ID == g.Master || s.State != state || s.Leaving || p.drained(s) {
@@ -154,14 +154,15 @@ func (p *planner) successor(g *Group, state State) (best *Server) {
 	return best
 }
 
-// grow adds servers: all together for an empty group, and otherwise one at a time across the cluster.
+// grow adds the missing servers to a group. A group without slots gets them all at once. Otherwise only one server is added at a
+// time in the whole cluster.
 func (p *planner) grow(g *Group, missing int) {
 	if !g.Empty {
 		if s := g.find(func(s Server) bool { return s.State < Ready }); s != nil {
 			p.wait(g, s)
 		}
 		if p.syncing {
-			return // the syncing group already has a step or a wait
+			return // another full sync is in progress, and the round already reports it
 		}
 		missing = 1
 	}
@@ -196,7 +197,7 @@ func (p *planner) restart(g *Group) {
 		p.step(Restart, g, next)
 		p.syncing = true
 	default:
-		// size guarantees a candidate. The oldest is not the temporary replica.
+		// planner.size ensures that a candidate exists. Choose the oldest server, which is never the temporary replica.
 		p.step(Promote, g, g.find(func(s Server) bool { return s.ID != g.Master && staying(s) && !p.drained(s) }))
 	}
 }
@@ -221,8 +222,8 @@ func (p *planner) shrink(g *Group, surplus int) {
 	}
 }
 
-// slots distributes the slots once the new groups are complete, and then deletes the emptied groups. That may free the
-// room that the remaining groups lack.
+// slots distributes the slots once the new groups are complete, and then deletes the emptied groups. Deleting them may free
+// capacity that the remaining groups need.
 func (p *planner) slots() {
 	if slices.ContainsFunc(p.Groups, func(g Group) bool { return g.Empty && !g.Remove && slices.Contains(p.NoRoom, g.ID) }) {
 		return

@@ -16,8 +16,8 @@ func (p *planner) load(machine, added int) int {
 	return (p.used[machine] + added) * 1e6 / max(1, p.Machines[machine].Capacity)
 }
 
-// overlap scores the failure domains that a machine shares with a group's servers, except for one. A shared host
-// outweighs any number of shared zones.
+// overlap scores the failure domains that a machine shares with a group's servers, ignoring the server whose ID is given. A shared
+// host outweighs any number of shared zones.
 func (p *planner) overlap(g *Group, machine int, except string) (score int) {
 	m := &p.Machines[machine]
 	for _, s := range g.Servers {
@@ -35,11 +35,11 @@ func (p *planner) overlap(g *Group, machine int, except string) (score int) {
 	return score
 }
 
-// Place returns the best machine for a server of a group that has no other, or NoMachine.
+// Place returns the best machine for the first server of a group, or NoMachine.
 func (c Cluster) Place() int { return newPlanner(c).place(&Group{}) }
 
-// place returns the best machine for another server of a group, or NoMachine. Among equally loaded machines it prefers
-// the zone and host with the most room, so that the last free places are not all in one of them.
+// place returns the best machine for another server of a group, or NoMachine. Among equally loaded machines it prefers the zone and
+// host with the most free capacity, so that the remaining capacity is not concentrated in one zone or host.
 func (p *planner) place(g *Group) int {
 	zones, hosts := map[string]int{}, map[string]int{}
 	for i, m := range p.Machines {
@@ -130,7 +130,8 @@ func (p *planner) spreadServers() {
 	}
 }
 
-// spreadMasters plans a chain of switchovers from one machine to another that has at least two masters fewer.
+// spreadMasters plans a chain of switchovers that shifts one master from a machine to another machine with at least two fewer
+// masters.
 func (p *planner) spreadMasters() {
 	if !p.SpreadMasters || len(p.NoRoom) > 0 {
 		return

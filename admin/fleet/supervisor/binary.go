@@ -28,7 +28,7 @@ func (r Release) parse() (product string, v redis.Version) {
 func (r Release) Reads(data Release) bool {
 	product, version := r.parse()
 	dataProduct, dataVersion := data.parse()
-	// The products share the format of Redis 7.2, which Redis left with 7.4 and Valkey with 9.0.
+	// Redis and Valkey share the data format of Redis 7.2. They diverged from it in Redis 7.4 and Valkey 9.0.
 	fork := redis.Version{Major: 7, Minor: 2}
 	switch {
 	case data == "":
@@ -78,7 +78,8 @@ func FindBinary(ctx context.Context, name string) (Binary, error) {
 	return b, nil
 }
 
-// lookPath keeps symbolic links, because Redis chooses its mode by the name that it is started with.
+// lookPath locates an executable without resolving symbolic links, because Redis selects its mode from the name that it is started
+// with.
 func lookPath(name string) (string, error) {
 	if name == "" {
 		for _, name := range []string{"redis-server", "valkey-server"} {

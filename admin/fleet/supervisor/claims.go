@@ -13,7 +13,7 @@ import (
 	"codis/router/resp"
 )
 
-// Claim is the condition of a directory whose server the topology lists on another node.
+// Claim is the state of a local server directory whose server the topology assigns to another node.
 type Claim string
 
 const (
@@ -35,7 +35,7 @@ const (
 	maxLeftovers = 10
 )
 
-// growth is the size of a directory, and when that last changed.
+// growth records the size of a directory and the time at which the size last changed.
 type growth struct {
 	size int64
 	at   time.Time
@@ -105,8 +105,8 @@ func (v *Supervisor) scan(ctx context.Context, sizes map[string]growth, now time
 	}
 }
 
-// claim returns the condition of a directory of m, and marks the directory if m runs elsewhere. The mark is stored,
-// because the original is down by the time the difference matters.
+// claim returns the state of a local directory that holds m's data. If m is running elsewhere, it marks the directory as outdated.
+// The mark is stored on disk, because it matters only later, when the original server is down and cannot be probed.
 func (d directory) claim(ctx context.Context, s *topology.State, m topology.ManagedServer) Claim {
 	switch last := d.address(); {
 	case d.read(outdatedFile) != "", last != "" && last != m.Addr:

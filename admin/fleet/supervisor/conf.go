@@ -22,11 +22,12 @@ func (c Config) redisConf(s *topology.State, m topology.ManagedServer, dir direc
 		return "", err
 	}
 	lines := [][]string{
-		// A replica that has no link neither accepts writes, nor expires keys, nor feeds replicas.
+		// Start as a replica of an unreachable master, so that the server accepts no writes, expires no keys and serves no
+		// replicas.
 		{"replicaof", "127.0.0.1", "0"},
 		append([]string{"bind"}, strings.Fields(cmp.Or(c.Bind, "* -::*"))...),
 		{"replica-announce-ip", host},
-		{"replica-announce-port", port}, // otherwise 0 while a TLS server replicates without TLS
+		{"replica-announce-port", port}, // otherwise a TLS server that replicates without TLS would announce port 0
 		{"requirepass", s.Fleet.Password},
 		{"dir", string(dir)},
 		{"pidfile", dir.path(pidFile)},
@@ -95,7 +96,8 @@ func (c Config) awaitsMove(s *topology.State, m topology.ManagedServer) bool {
 	return s.Format >= topology.AdoptionFormat && c.Host != "" && host != c.Host
 }
 
-// committedConfig returns the server settings without one that is on trial, which might keep a server from starting.
+// committedConfig returns the server settings, excluding any setting that is still being tested, which might keep a server from
+// starting.
 func committedConfig(s *topology.State) map[string]string { return s.Fleet.ConfigOf("") }
 
 func (c Config) useTLS(s *topology.State) (bool, error) {

@@ -20,7 +20,7 @@ type directory string
 const (
 	confFile = "redis.conf"
 	logFile  = "redis.log"
-	// pidFile is written by the server itself, so it is correct behind a wrapper script too.
+	// pidFile is written by the server itself, so it is correct even if a wrapper script starts the server.
 	pidFile = "redis.pid"
 	// processFile holds the pid and its start time.
 	processFile = "process"
@@ -66,12 +66,12 @@ func (d directory) process() (pid int, running bool) {
 		if pid, _ = strconv.Atoi(number); pid > 0 && startTime(pid) == started {
 			return pid, true
 		}
-		return 0, d.locked() // an AOF rewrite can outlive its server
+		return 0, d.locked() // an AOF rewrite child can outlive its server and still hold the lock
 	}
 	if !d.locked() {
 		return 0, false
 	}
-	// The lock proves that the pid file is current, because start removes the previous one.
+	// The directory is locked, so the pid file is current: directory.start removes the previous one.
 	pid, _ = strconv.Atoi(d.read(pidFile))
 	started := startTime(pid)
 	if pid <= 0 || started == "" {
@@ -87,7 +87,7 @@ func (d directory) locked() bool {
 		return !errors.Is(err, os.ErrNotExist)
 	}
 	defer f.Close()
-	defer syscall.Flock(int(f.Fd()), syscall.LOCK_UN) // a concurrent fork would keep the lock beyond Close
+	defer syscall.Flock(int(f.Fd()), syscall.LOCK_UN) // unlock explicitly: a concurrently forked child would keep the lock after Close
 	return syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) != nil
 }
 
@@ -109,7 +109,7 @@ func (d directory) start(executable, conf string) (<-chan string, error) {
 		return nil, err
 	}
 	defer lock.Close()
-	// Stop writes its marker before it checks the lock, so one of the two sees the other.
+	// Stop writes its marker file before it checks the lock, so either Stop sees this lock or this start sees the marker.
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) || stopped(filepath.Dir(string(d))) {
 		return nil, errNotNow
 	} else if err != nil {

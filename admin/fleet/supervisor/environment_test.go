@@ -23,7 +23,7 @@ func TestTLSReplicaAnnouncesItsPortToPlainMaster(t *testing.T) {
 	f.cfg.TLS, f.state.Settings["backend-tls"] = securetest.NewAuthority(t).Issue(t, nil), "optional"
 	var replica string
 	resptest.WaitFor(t, "the replica to connect", func() bool {
-		if _, running := f.dir.process(); !running { // again if another test took the port
+		if _, running := f.dir.process(); !running { // retry if another test took the port
 			f.movePort()
 			binary, conf, err := f.prepare(t.Context(), f.state, *f.record)
 			if err == nil {

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// The delay between starts doubles from minBackoff to maxBackoff, and resets after a run of stableAfter.
+	// The delay between starts doubles from minBackoff to maxBackoff, and resets once the server has run for stableAfter.
 	minBackoff  = 500 * time.Millisecond
 	maxBackoff  = 30 * time.Second
 	stableAfter = time.Minute
@@ -33,11 +33,11 @@ type server struct {
 	dir directory
 	log *slog.Logger
 
-	// running is the result of the previous check, and stopping is set during a requested restart.
+	// running reports whether the process was running at the previous check. The stopping field is set during a requested restart.
 	running, stopping bool
 	// addr is the address that the running process was started with; empty until it is read.
 	addr string
-	// exit is nil for an adopted process.
+	// exit receives the process's exit status. It is nil for a process that this node adopted rather than started.
 	exit    <-chan string
 	started time.Time
 	backoff time.Duration
@@ -76,9 +76,9 @@ func (v *server) check(ctx context.Context) (busy bool) {
 	case !running && stopped(filepath.Dir(string(v.dir))):
 		v.Error, v.backoff = errStopped.Error(), 0
 	case v.cfg.awaitsMove(s, m):
-		// Its recorded address may belong to another machine by now.
+		// Do not start the server yet: its recorded address may belong to another machine by now.
 	case !running:
-		// A wiped node replays old topologies, in which a server that now has data is still new.
+		// Start a new server only from a current topology. A wiped node replays old ones, which may list a server with data as new.
 		if (current || m.Phase == topology.ServerMember) && time.Since(v.started) >= v.backoff {
 			v.fail(v.start(ctx, s, m))
 		}
@@ -121,7 +121,7 @@ func (v *server) exited(m topology.ManagedServer) {
 	v.RunID, v.Revision, v.Rejected, v.stopping, v.applied, v.addr = "", 0, "", false, nil, ""
 }
 
-// prepare returns the executable and config file for a start, or why a start would fail.
+// prepare returns the executable and config file with which to start the server, or an error if the start would fail.
 func (v *server) prepare(ctx context.Context, s *topology.State, m topology.ManagedServer) (Binary, string, error) {
 	binary, err := FindBinary(ctx, v.cfg.Executable)
 	if err != nil {
@@ -195,7 +195,7 @@ func (v *server) remove(m topology.ManagedServer) error {
 // configure identifies the process once it has loaded its data, and applies the settings that have changed.
 func (v *server) configure(ctx context.Context, s *topology.State, m topology.ManagedServer) error {
 	if v.PID == 0 {
-		return errors.New("it has not written its pid file") // so the port may belong to another program
+		return errors.New("it has not written its pid file") // until it has, the port may belong to another program
 	}
 	c, err := redis.Dial(ctx, Target(s, m))
 	if err != nil {
@@ -239,7 +239,7 @@ func (v *server) configure(ctx context.Context, s *topology.State, m topology.Ma
 	return nil
 }
 
-// Target returns how to connect to a managed server, also outside its group.
+// Target returns the connection parameters of a managed server, even if it is not in a group.
 func Target(s *topology.State, m topology.ManagedServer) redis.Target {
 	return redis.NewTarget(s, m.Addr, &topology.Credentials{Password: s.Fleet.Password})
 }

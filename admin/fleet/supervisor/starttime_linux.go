@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// startTime distinguishes the processes that have had a pid, also across reboots. It is empty if none is alive.
+// startTime returns a process's start time, which detects pid reuse even across reboots. It returns "" if no such process is alive.
 func startTime(pid int) string {
 	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	// After the command name come fields 3 (state) to 22 (starttime) of proc_pid_stat(5).

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// startTime distinguishes the processes that have had a pid. It is empty if none is alive.
+// startTime returns a process's start time, which detects pid reuse. It returns "" if no such process is alive.
 func startTime(pid int) string {
 	cmd := exec.Command("/bin/ps", "-o", "lstart=", "-p", strconv.Itoa(pid))
 	cmd.Env = []string{"LC_ALL=C", "TZ=UTC"}

@@ -44,7 +44,7 @@ func Stop(ctx context.Context, nodeDir string) (int, error) {
 			return count, err
 		}
 		select {
-		case <-time.After(busyInterval): // only a parent can wait for a process
+		case <-time.After(busyInterval): // poll, because only a parent can wait for a process to exit
 		case <-ctx.Done():
 			return count, fmt.Errorf("server %s is still running: %s", names[0], directory(filepath.Join(root, names[0])).logTail())
 		}

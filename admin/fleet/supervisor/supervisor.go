@@ -47,7 +47,7 @@ type Config struct {
 	TLS            secure.Files
 	// State returns the node's topology, and whether a lease shows that it is current.
 	State func() (s *topology.State, current bool)
-	// MayStop returns why a replica must not be taken down now.
+	// MayStop returns an error if a replica must not be taken down now.
 	MayStop func(context.Context, *topology.State, topology.ManagedServer) error
 	// Changed is called when the report has changed. It must not block.
 	Changed func()
@@ -57,9 +57,9 @@ type Config struct {
 // Report is the status of a node's servers, as sent to the leader.
 type Report struct {
 	Node string `json:"node"`
-	// Host is empty for a version that cannot adopt servers.
+	// Host is the node's advertised host. It is empty in reports from versions that cannot adopt servers.
 	Host string `json:"host,omitempty"`
-	// Process changes with every start of the node.
+	// Process identifies the node's process, and changes with every restart.
 	Process  string  `json:"process"`
 	Capacity int     `json:"capacity"`
 	Port     int     `json:"port"`
@@ -67,15 +67,16 @@ type Report struct {
 	Release  Release `json:"release,omitempty"`
 	// Problem is why the node cannot start servers.
 	Problem string `json:"problem,omitempty"`
-	// DiskFull means that its servers cannot persist data or finish a full sync.
+	// DiskFull is set if the node's servers cannot persist data or finish a full sync for lack of disk space.
 	DiskFull bool `json:"disk_full,omitempty"`
 	// Servers is keyed by ID. A server is absent until it has been checked.
 	Servers map[string]Status `json:"servers,omitempty"`
-	// Claims has the directories of servers that the topology lists on other nodes, by ID. The leader may adopt them.
+	// Claims describes the local directories of servers that the topology assigns to other nodes, by server ID. The leader may
+	// reassign those servers to this node.
 	Claims map[string]Claim `json:"claims,omitempty"`
 	// Leftovers are the first few directories that no server uses. Their data is never touched.
 	Leftovers []string `json:"leftovers,omitempty"`
-	// Occupied are the addresses of the servers that still run in such directories.
+	// Occupied lists the addresses of servers that still run in leftover directories.
 	Occupied []string `json:"occupied,omitempty"`
 }
 
@@ -87,11 +88,12 @@ type Status struct {
 	Release Release `json:"release,omitempty"`
 	// Error is the last failure, until the server is up again.
 	Error string `json:"error,omitempty"`
-	// Lost means that its data is missing, so that it is not started.
+	// Lost is set if the server's data is missing, in which case the server is not started.
 	Lost bool `json:"lost,omitempty"`
 	// Removed means that a retired server has been stopped and cleaned up.
 	Removed bool `json:"removed,omitempty"`
-	// Revision is the layout whose settings were last sent to the process, and Rejected the error if it refused one.
+	// Revision is the revision of the layout whose settings were last sent to the process. Rejected is the error if the process
+	// refused a setting.
 	Revision uint64 `json:"revision,omitempty"`
 	Rejected string `json:"rejected,omitempty"`
 }
@@ -211,7 +213,8 @@ func (v *Supervisor) Run(ctx context.Context, changed <-chan struct{}) {
 	}
 }
 
-// supervise checks one server until wake is closed. Each has its own goroutine, so that a hung one delays no other.
+// supervise monitors one server until the wake channel is closed. Each server has its own goroutine, so that a hung server does not
+// delay the others.
 func (v *Supervisor) supervise(ctx context.Context, m topology.ManagedServer, wake <-chan struct{}) {
 	srv := &server{cfg: v.cfg, id: m.ID, dir: directory(filepath.Join(v.root, m.ID))}
 	for listed := true; listed; {

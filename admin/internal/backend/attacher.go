@@ -54,7 +54,8 @@ func (a *Attacher) Add(ctx context.Context, addr string) error {
 	return a.Accept(facts)
 }
 
-// checkUnused refuses the master of another running cluster. Restored data also has another cluster's label, but no nodes.
+// checkUnused returns an error if a server is the master of another running cluster. Another cluster's label alone is not proof,
+// because restored data carries one too, so it also looks for connected nodes.
 func (a *Attacher) checkUnused(ctx context.Context, f redis.Facts) error {
 	cluster, _ := topology.SplitLabel(f.Label)
 	if f.Label == "" || a.Force || a.State.OwnsLabel(f.Label) {
@@ -196,8 +197,8 @@ func (a *Attacher) Servers() []topology.Server {
 	return list
 }
 
-// Adopt clears a previous cluster's promotion epoch from a new group's master. Master.Promoted was
-// read before the commit, so a value above the group's epoch is foreign and would fence off failovers.
+// Adopt clears a previous cluster's promotion epoch from a new group's master. Master.Promoted was read before the group was
+// committed, so a value above the group's epoch must come from another cluster, and would block failovers.
 func (a *Attacher) Adopt(ctx context.Context, done *operation.Notes, committed *topology.State, group int) {
 	g, ok := committed.Groups[group]
 	if !ok || a.Master.Promoted <= g.Epoch {

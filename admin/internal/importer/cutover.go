@@ -40,7 +40,7 @@ func (h *handover) replicatesOld(f redis.Facts) bool {
 	return f.MasterAddr == h.old.Addr
 }
 
-// after predicts a server's facts after the handover.
+// after returns the facts that a server is expected to report once the handover is complete.
 func (h *handover) after(f redis.Facts) redis.Facts {
 	if f.RunID == h.candidate.RunID {
 		f.Role, f.MasterAddr, f.MasterRunID, f.MasterRole = redis.RoleMaster, "", "", redis.RoleUnknown

@@ -57,7 +57,7 @@ func (r *Import) inspectGroup(ctx context.Context, a *backend.Attacher, g *expor
 		if other := findOtherMaster(ctx, a, g, master); other != "" {
 			return operation.Refuse(operation.CodeServer, staleHint, "the file names %s (version %s) as the master, but the newer server %s is a master too", g.Master, master.Version, other)
 		}
-		if !r.Dry || r.CutOver || r.NoWait { // only a plain dry run previews unconverted groups
+		if !r.Dry || r.CutOver || r.NoWait { // a group that is not ready for import is an error, except in a plain dry run
 			return operation.ServerError(err, "")
 		}
 		r.notef("warning: group %d is not ready for import: its master %s runs version %s and has no replica of version %s or later yet; see codis docs codis3", g.ID, g.Master, master.Version, redis.MinVersion)
@@ -140,7 +140,7 @@ func findCandidate(ctx context.Context, a *backend.Attacher, g *exportGroup, old
 	}
 	listed := len(addrs)
 	addrs = append(addrs, old.Followers...)
-	runs := map[string]bool{} // the file may list a server by name, and its master by IP address
+	runs := map[string]bool{} // deduplicate by run ID: the file may list a replica by host name, while its master reports it by IP address
 	for i := 0; i < len(addrs); i++ {
 		facts, err := a.Redis.Inspect(ctx, a.Target(addrs[i]))
 		if err != nil || runs[facts.RunID] {

@@ -1,7 +1,6 @@
-// Package kept stores, in a node's directory, the data of servers that are about to be overwritten. Package failover
-// decides when a copy is needed, and package node routes its requests to the right node.
-//
-// The directory is the only record of a copy, so copies outlast leader changes and a quorum recovery.
+// Package kept saves a copy of a server's data in the node's directory before that data is overwritten. Package failover decides
+// when a copy is needed, and package node routes its requests to the right node. The directory is the only record of a copy, so
+// copies survive leader changes and a quorum recovery.
 package kept
 
 import (
@@ -107,7 +106,7 @@ func (s *Store) leftovers() (list []Copy) {
 		m, listed := state.Fleet.Server(id)
 		_, member := state.Nodes[m.Node]
 		info, err := os.Stat(path)
-		// A directory whose node is not a member is about to be adopted.
+		// Skip a directory whose server is recorded on a node that has left the cluster: it is about to be adopted.
 		if !current || err != nil || listed && (m.Node == s.cfg.Node || !member) {
 			continue
 		}

@@ -59,7 +59,8 @@ func (s *Store) reserve(size int64) (release func(), err error) {
 	}, nil
 }
 
-// oldest selects the oldest unprotected copies until they free need bytes or none is left.
+// oldest selects copies older than protectedAge, oldest first, until deleting them would free the needed number of bytes or none is
+// left.
 func oldest(copies []Copy, need int64, now time.Time) (victims []Copy, freed int64) {
 	for _, c := range copies {
 		if freed < need && now.Sub(time.UnixMilli(c.At)) > protectedAge {
@@ -85,7 +86,7 @@ func (s *Store) Prune(now time.Time) (deleted []Copy, err error) {
 			rest = append(rest, c)
 		}
 	}
-	if room, err := s.room(rest); err == nil && deleted == nil { // the next call sees the space that expiry has freed
+	if room, err := s.room(rest); err == nil && deleted == nil { // if any copies have expired, delete only those; the next call checks the space again
 		deleted, _ = oldest(rest, -room, now)
 	}
 	for i, c := range deleted {

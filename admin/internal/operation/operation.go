@@ -13,10 +13,11 @@ import (
 
 // Operation is the single definition from which the RESP command, CLI, HTTP API and help are derived.
 type Operation struct {
-	// Sub is an optional subcommand. It follows Name, or the first argument if SubAt is 2.
+	// Name is the command name, and Sub is an optional subcommand. The subcommand normally follows the name, as in CODIS.GROUP ADD.
+	// If SubAt is 2, it follows the first argument, as in CODIS.JOB id PAUSE.
 	Name, Sub string
 	SubAt     int
-	// Flag makes Sub a flag in the CLI.
+	// Flag is set if the CLI spells the subcommand as a flag.
 	Flag bool
 	// Help is a one-line summary, About is the description, and Examples are command lines.
 	Help, About string
@@ -24,9 +25,9 @@ type Operation struct {
 	// HTTP is "operationId METHOD /path?defaults", or empty if there is no route.
 	HTTP  string
 	Takes Takes
-	// Admin requires the admin role, for users, secrets or settings.
+	// Admin is set if the operation requires the admin role, because it involves users, secrets or settings.
 	Admin bool
-	// Leader prefers the leader's reply, and falls back to the local state.
+	// Leader is set if a follower should return the leader's reply, using its local state only as a fallback.
 	Leader bool
 	Do     Method
 	// Args are the fields of the request, see ArgsOf.
@@ -179,7 +180,7 @@ func check(request any) error {
 	return nil
 }
 
-// before returns the arguments up to the next option, and at least one.
+// before returns the arguments that precede the next option keyword. It always includes the first argument.
 func (op *Operation) before(args []string) []string {
 	for i := 1; i < len(args); i++ {
 		if op.option(args[i]) != nil {

@@ -20,7 +20,7 @@ func (c *collector) alarms() {
 		}
 		p := Problem{Level: LevelDegraded, Code: a.Code, Subject: Group(a.Group), Group: a.Group,
 			Cause: fmt.Sprintf("group %d: %s", a.Group, a.Text), Evidence: a.Evidence(), Remedy: alarmRemedy(a)}
-		if a.Code == "failover-blocked" { // the master is up from the leader's view, so do not suggest abandoning it
+		if a.Code == "failover-blocked" { // the leader can reach the master, so do not suggest abandoning it
 			p.Remedy = Remedy{Advice: a.Advice}
 		}
 		if a.Server != "" {

@@ -1,6 +1,6 @@
 package warning
 
-// Entry documents one code.
+// Entry documents one warning code.
 type Entry struct {
 	Code, Meaning string
 	// Remedy applies to external servers, and to managed ones unless Managed is set.

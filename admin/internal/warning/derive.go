@@ -111,8 +111,8 @@ func Merge(local, leader []Warning) []Warning {
 	return finish(merged)
 }
 
-// reportedBy reports whether the leader's warnings include w, which is one of local. An older leader names no subjects,
-// so its warnings stand for the local ones with the same code unless there are fewer of them.
+// reportedBy reports whether the leader also reports the local warning w. Warnings from an older leader have no subject, so they
+// are matched by code: w counts as reported if the leader has at least as many warnings with that code as this node.
 func reportedBy(leader, local []Warning, w Warning) bool {
 	surplus := 0
 	for _, l := range leader {
@@ -131,10 +131,10 @@ func reportedBy(leader, local []Warning, w Warning) bool {
 	return surplus >= 0
 }
 
-// heldBack lists the codes that mean that the leader deliberately prevents a replica from replicating.
+// heldBack lists the warning codes for a replica that the leader deliberately keeps from replicating.
 var heldBack = []string{"foreign-data", "resync-blocked", "replica-incompatible"}
 
-// finish drops the symptoms of a replica that is held back, and puts the most severe warnings first.
+// finish drops warnings that merely follow from a replica being held back, and sorts the rest, most severe first.
 func finish(list []Warning) []Warning {
 	explained := map[Subject]bool{}
 	for _, w := range list {

@@ -79,7 +79,7 @@ func TestRemediesFitTheSituation(t *testing.T) {
 		name    string
 		managed bool
 		change  func(*scene)
-		// want must appear in the summary, and never must not.
+		// The summary must contain the "want" text, and must not contain the "never" text.
 		want, never string
 	}{
 		{"managed server is down", managed, func(s *scene) { s.down("b:1") }, "node n2 restarts it automatically", "restart the server"},

@@ -52,7 +52,7 @@ func (c *collector) groups() {
 	}
 }
 
-// filling reports whether a migration or a scale is about to give a group slots, or to delete it.
+// filling reports whether a migration or a scaling task is about to give a group slots or delete the group.
 func (c *collector) filling(group int) bool {
 	for _, j := range c.State.Jobs {
 		if !j.State.Finished() && slices.ContainsFunc(j.Moves, func(m topology.SlotMove) bool { return m.To == group }) {

@@ -11,7 +11,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// outages attributes unreachable nodes and servers to machines, which are named by a node ID or else by their host.
+// outages maps each unreachable node or server to its machine, which is identified by a node ID or, failing that, a host.
 type outages map[Subject]string
 
 // ifMachineLost is the condition of all remedies for an unreachable machine, so that ByMachine can combine them.
@@ -57,7 +57,7 @@ func outagesOf(obs Observation) outages {
 	return o
 }
 
-// machineOfAllMasters returns the unreachable machine that has every master with slots; empty if there is none.
+// machineOfAllMasters returns the unreachable machine that hosts the masters of all groups with slots, or "" if there is none.
 func (c *collector) machineOfAllMasters() string {
 	var machines []string
 	for id := range c.owned {
@@ -108,7 +108,7 @@ func machineWarning(all []Warning) Warning {
 		} else if w.Subject.Kind == "node" {
 			p.Evidence = append(p.Evidence, w.Observations()...)
 		}
-		if w.Code == "node-awaited" { // starting the node is not enough
+		if w.Code == "node-awaited" { // use this warning's advice, because just starting the node is not enough
 			p.Remedy.Advice = w.Remedy.Advice
 		}
 		p.Remedy = p.Remedy.Run(w.Remedy.Commands...)

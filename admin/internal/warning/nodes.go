@@ -73,8 +73,8 @@ func faultTolerance(st raftstore.Status) int {
 	return reachable - (len(st.Voters)/2 + 1)
 }
 
-// withRemoval offers to remove an unreachable node, with FORCE where that would be refused otherwise. It offers nothing
-// while one of the node's servers responds: the machine is not lost, and the removal would stop that server.
+// withRemoval adds the removal of an unreachable node as an alternative remedy, with FORCE if the removal requires it. It adds
+// nothing while one of the node's servers responds: the machine is not lost, and the removal would stop that server.
 func (c *collector) withRemoval(p Problem, id string) Problem {
 	force := c.State.Settings.Text("on-quorum-loss") == "serve"
 	for _, m := range c.State.Fleet.Servers {
@@ -119,7 +119,7 @@ func (c *collector) protection() {
 	}
 }
 
-// backendTLS warns about nodes whose files for connections to the servers are unusable.
+// backendTLS warns about nodes whose TLS files for connecting to the Redis servers are unusable.
 func (c *collector) backendTLS() {
 	for _, id := range slices.Sorted(maps.Keys(c.TLSErrors)) {
 		if why := c.TLSErrors[id]; why != "" {

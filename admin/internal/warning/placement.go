@@ -9,8 +9,8 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Placement warns about groups that one failure would take out entirely. Clusters on loopback addresses, and clusters
-// in a single zone, have no alternative.
+// Placement warns about groups whose servers all share one host or zone. It does not warn if there is no alternative, as in a
+// cluster on loopback addresses or in a single zone.
 func Placement(s *topology.State) (list []Warning) {
 	zones := map[string]bool{}
 	for _, n := range s.Nodes {

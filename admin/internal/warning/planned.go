@@ -35,7 +35,8 @@ func (c *collector) plannedWork(g topology.Group, h probe.Health) string {
 	case added && reconnecting && (age < settleTime || h.Copying && age < initialSyncTime):
 		return "the initial sync of a new server"
 	case c.Status.LeaderID != c.Status.ID && c.Status.LeaderID != "" && c.layoutChanging():
-		// The leader may see a step finish before this node's next probe. Merge adds any real problem.
+		// The leader may see a step finish before this node's next probe does. If there is a real problem, Merge adds the leader's
+		// warning.
 		return "server maintenance"
 	}
 	return ""
@@ -48,7 +49,7 @@ func (c *collector) switchingOver(g topology.Group) bool {
 	return g.Origin != nil && g.Origin.Quiet && c.recent(g.Origin.At)
 }
 
-// promoting reports whether a master's role is being changed by a promotion, or was probed before one had ended.
+// promoting reports whether a master's probed role is unreliable, because a promotion is in progress or ended after the probe.
 func (c *collector) promoting(g topology.Group, h probe.Health) bool {
 	const clockSkew = time.Second
 	return g.Promotion != nil || g.Origin != nil && c.recent(g.Origin.At) && h.At.Before(time.UnixMilli(g.Origin.At).Add(clockSkew))

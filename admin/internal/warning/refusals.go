@@ -46,7 +46,8 @@ func (c *collector) refused(e ErrorRate) {
 	switch {
 	case e.Code == "MISCONF":
 		p.Cause, p.Remedy = "rejects writes because "+master+" cannot persist to disk", Advise("free disk space and check its log")
-		// Error rates outlast a switchover, so the probe must confirm that this master is the one that fails.
+		// Error rates may still include the previous master's errors after a switchover, so the probe must confirm that the current
+		// master is failing.
 		if addr := c.Prospects[g.ID].Candidate; addr != "" && c.Servers[g.Master].CannotPersist && !c.Servers[addr].CannotPersist {
 			p.Remedy = Advise("free disk space and check its log, or switch over, which loses nothing").Run(Cmd("CODIS.GROUP", "PROMOTE", g.ID, addr))
 		}

@@ -13,7 +13,7 @@ import (
 	"codis/router/secure"
 )
 
-// staleCount is the age from which a key count is shown with its age. Probes count keys only every few seconds.
+// staleCount is the threshold above which a key count is displayed together with its age. Probes count keys only every few seconds.
 const staleCount = time.Second
 
 // masterRemedy returns the remedy for an unusable master.
@@ -183,7 +183,7 @@ func (c *collector) replicaRemedy(g topology.Group, h probe.Health) Remedy {
 		if grace > 0 {
 			r.Advice += fmt.Sprintf("; if a node has room, it is replaced after %s", grace)
 		}
-		if !onLostMachine { // otherwise removing the node replaces it
+		if !onLostMachine { // on a lost machine, removing the node already replaces the replica
 			r = r.Or("if it does not recover", c.detach(g, h.Addr))
 		}
 	}

@@ -2,7 +2,7 @@ package warning
 
 import "codis/router/affinity"
 
-// maxSuggestions limits the warnings of each code.
+// maxSuggestions is the maximum number of co-location suggestions that are shown per warning code.
 const maxSuggestions = 5
 
 // suggestions warns about traffic that needs a co-location rule.

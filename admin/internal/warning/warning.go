@@ -38,8 +38,8 @@ func (l Level) rank() int {
 	return 1
 }
 
-// Warning is a problem and its remedy. A warning from an older version has only Level, Code, Text and Machine.
-// Evidence and Remedy are pointers so that Warning stays comparable, as it was when it was released.
+// Warning is a problem and its remedy. A warning from an older version has only Level, Code, Text and Machine. Evidence and Remedy
+// are pointers so that Warning stays comparable with ==, as it is in released versions.
 type Warning struct {
 	Level Level  `json:"level" enum:"notice,degraded,critical,down" doc:"Severity. degraded: changes are impossible or redundancy is reduced; critical: some keys are unavailable; down: all keys are unavailable"`
 	Code  string `json:"code" doc:"Stable identifier"`
@@ -87,7 +87,7 @@ func Cmd(values ...any) (c Command) {
 // Advise returns a remedy without commands.
 func Advise(format string, args ...any) Remedy { return Remedy{Advice: fmt.Sprintf(format, args...)} }
 
-// Run returns the remedy with commands that are safe to run now.
+// Run returns a copy of r with commands added that are safe to run unconditionally.
 func (r Remedy) Run(commands ...Command) Remedy {
 	r.Commands = slices.Concat(r.Commands, commands)
 	return r

@@ -86,7 +86,7 @@ func (l *dataSet) await(ctx context.Context, n int) error {
 	})
 }
 
-// listFields is a script so that it reads one consistent state.
+// listFields lists the hash fields of a data set. It is a Lua script, so that the read is atomic.
 const listFields = `local all = {}
 for _, key in ipairs(redis.call('KEYS', ARGV[1])) do
 	for _, name in ipairs(redis.call('HKEYS', key)) do all[#all+1] = tonumber(name) end

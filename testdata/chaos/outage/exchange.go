@@ -18,7 +18,7 @@ import (
 const (
 	// alertTimeout is how long the cluster may take to report a misplaced server.
 	alertTimeout = 15 * time.Second
-	// misplacedTime is how long the servers stay misplaced after that.
+	// misplacedTime is how long the servers stay misplaced after the alert.
 	misplacedTime = 10 * time.Second
 )
 
@@ -29,7 +29,7 @@ type exchange [2]party
 // party is one side of an exchange.
 type party struct {
 	*server
-	// group is nil for an outsider, which never runs at its own address after the outage.
+	// group is nil for a server from outside the cluster, which never runs at its own address after the outage.
 	group *group
 	// ledger records the writes in the server's data.
 	ledger *dataSet
@@ -57,8 +57,8 @@ func (c *cluster) prepareExchanges(ctx context.Context, o driver.Options) error 
 	return each(c.groups, func(g *group) error { return c.markOrigin(ctx, g.servers[0].Addr, g.origin()) })
 }
 
-// createOutsider returns a stopped server with data of its own. In another cluster, its group has
-// the same ID as the victim's.
+// createOutsider returns a stopped server from outside the cluster, with data of its own. If it belongs to another cluster, its
+// group has the same ID as the victim's.
 func (c *cluster) createOutsider(ctx context.Context, o driver.Options, victim party, kind outsiderKind) (p party, err error) {
 	s := &server{plan: serverPlan{persistence: victim.plan.persistence}, name: "outsider-" + victim.name, program: o.RedisServer}
 	p = party{server: s, ledger: &dataSet{prefix: s.name + ":"}}

@@ -53,8 +53,9 @@ func (g *group) start(ctx context.Context, o driver.Options) (err error) {
 	return nil
 }
 
-// attachOlderReplica swaps roles as an upgrade does, because the older server cannot load the
-// newer one's RDB. A PING in between would force a full sync, so the older server sends none.
+// attachOlderReplica makes the older server a replica of the newer one. It cannot load the newer RDB format, so it starts as the
+// master and the two then swap roles, as in an upgrade. Its replication PINGs are disabled meanwhile, because one would force a
+// full sync.
 func (g *group) attachOlderReplica(ctx context.Context) error {
 	newer, older := g.servers[0], g.servers[1]
 	if _, err := do(ctx, older.Addr, "CONFIG", "SET", "repl-ping-replica-period", "3600"); err != nil {

@@ -26,13 +26,13 @@ const (
 var (
 	promotionID = regexp.MustCompile(`promotion (\d+)`)
 	lossMention = regexp.MustCompile(`\b(lost|loss)\b`)
-	// lossLimit captures a number of writes, or nothing for zero.
+	// lossLimit matches a history entry that bounds a loss. It captures the number of writes, and captures nothing if the bound is
+	// zero.
 	lossLimit = regexp.MustCompile(`at most (\d+) (?:answered|acknowledged) writes|bytes of writes: (\d+) write|lost 0 bytes|no (?:answered|acknowledged) write`)
 )
 
-// reportedLoss returns the largest loss of acknowledged writes that is consistent with a
-// group's history after an epoch. The lowest limit of each promotion counts, because every
-// statement must be true.
+// reportedLoss returns the largest loss of acknowledged writes that is consistent with a group's history after an epoch. If several
+// entries bound the loss of one promotion, the lowest bound applies.
 func reportedLoss(history []entry, group int, after int64) int {
 	limits := map[int64]int{}
 	for _, e := range history {

@@ -11,7 +11,7 @@ import (
 const (
 	// Lost means that an acknowledged write is missing although the cluster could have kept it.
 	Lost driver.Kind = "lost"
-	// NotKept means that the cluster could discard a copy, but overwrote it without keeping its data.
+	// NotKept means that the cluster was allowed to overwrite a server's data, but did not save a copy first.
 	NotKept driver.Kind = "not-kept"
 	// Foreign means that data of another group or cluster was served, or overwritten without being kept.
 	Foreign driver.Kind = "foreign"
@@ -105,8 +105,8 @@ func (e *evidence) onlyMasterCrashed() bool {
 	return len(slices.DeleteFunc(slices.Clone(e.survivors), func(s survivor) bool { return s.live })) == 1
 }
 
-// resolution is the smallest difference in age by which the cluster must be able to order two
-// copies. The leader stores a position about once per second.
+// resolution is the smallest age difference at which the cluster must be able to tell which of two copies is newer. The leader
+// records a replication position about once per second.
 const resolution = 2 * time.Second
 
 // ambiguity returns why the cluster may leave the choice of the master to the operator, or ""

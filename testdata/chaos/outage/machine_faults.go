@@ -87,8 +87,8 @@ func damageRaftLog(n *lab.Node) error {
 	return os.WriteFile(path, bytes.Repeat([]byte{0xa5}, int(info.Size())), 0o600)
 }
 
-// loseBestCopy lets a master get ahead of its stopped replicas, and cuts its power as they return.
-// It stays down until the operator has promoted a stale replica.
+// loseBestCopy stops a group's replicas so that they miss writes, and then restarts them while cutting the master's power. The
+// master stays down until the operator has promoted a stale replica.
 func (m *managed) loseBestCopy(ctx context.Context, n *lab.Node) error {
 	p, err := m.placementNear(ctx, n)
 	if err != nil {
@@ -105,7 +105,7 @@ func (m *managed) loseBestCopy(ctx context.Context, n *lab.Node) error {
 		return err
 	}
 	m.awaitOperator(ctx, anyChoice)
-	lab.Sleep(ctx, 2*reactionTime) // the new master gets writes of its own, and a hasty operator detaches the old one
+	lab.Sleep(ctx, 2*reactionTime) // allow time for the new master to get writes, and for a hasty operator to detach the old master
 	return errors.Join(p.master.Start(ctx), m.insist(ctx, "CODIS.CONFIG", "SET", "durability-replicas", "1"))
 }
 
@@ -124,7 +124,7 @@ func (m *managed) writeOff(ctx context.Context, n *lab.Node) error {
 	return n.Start(ctx)
 }
 
-// awaitOperator gives the operator time to run a command. The cluster does not have to suggest it.
+// awaitOperator gives the operator time to run a matching command. It is not an error if the cluster never suggests one.
 func (m *managed) awaitOperator(ctx context.Context, command *regexp.Regexp) {
 	before := m.operator.count(command)
 	m.allow(ctx, func() error {

@@ -25,7 +25,7 @@ import (
 const (
 	managedNodes  = 4
 	roundsPerSeed = 3
-	// settleTimeout covers a failover, a replacement and the interrupted task.
+	// settleTimeout is long enough for a failover, a server replacement and the completion of the interrupted task.
 	settleTimeout = 3 * time.Minute
 )
 
@@ -41,7 +41,7 @@ type managed struct {
 type managedFault struct {
 	name   string
 	inject func(*managed, context.Context, *lab.Node) error
-	// alone is set if the fault does not interrupt a task.
+	// alone is set if the fault is injected while no task is running.
 	alone bool
 	// operator is the minimum operator attitude that the fault needs.
 	operator attitude
@@ -49,7 +49,8 @@ type managedFault struct {
 	asynchronous bool
 }
 
-// managedFaults is the rotation from which each seed takes the next roundsPerSeed faults.
+// managedFaults lists the faults of the managed scenario. Each seed selects roundsPerSeed consecutive entries, wrapping around at
+// the end.
 var managedFaults = []managedFault{
 	{name: "stale-promotion", inject: (*managed).loseBestCopy, alone: true, operator: impatient, asynchronous: true},
 	{name: "new-address", inject: (*managed).changeAddress},
@@ -140,7 +141,7 @@ func playManaged(ctx context.Context, l *lab.Lab, o driver.Options) (report driv
 	return c.report(fmt.Sprintf("managed seed=%d faults=%s", o.Seed, strings.Join(names, ",")), result), nil
 }
 
-// start gives all machines the same ports, so that an exchange of IP addresses also exchanges servers.
+// start starts the cluster. All machines use the same ports, so that when two swap IP addresses, their servers swap addresses too.
 func (m *managed) start(ctx context.Context) error {
 	port, err := lab.FreeRange(32)
 	if err != nil {
@@ -203,8 +204,8 @@ func (m *managed) insist(ctx context.Context, command ...string) error {
 	return eventually(ctx, func() error { _, err := m.send(ctx, command...); return err })
 }
 
-// audit requires every acknowledged write to be served. If the round may give up writes, a kept
-// copy suffices. Each write reached a disk that still exists, so none may vanish.
+// audit checks that every acknowledged write is still served or, if mayGiveUp is set, is at least in a kept copy. Each write
+// reached a disk that still exists, so none may vanish.
 func (m *managed) audit(ctx context.Context, mayGiveUp bool) (report tally, err error) {
 	deadline := time.Now().Add(alertTimeout) // the list of kept copies may trail the recovery
 	for _, l := range m.ledgers {

@@ -104,7 +104,8 @@ func (o *operator) run(ctx context.Context) {
 	}
 }
 
-// react runs the remedies that are due. It takes and returns the time since which each remedy has been shown.
+// react runs the remedies that have been shown for at least reactionTime. It takes and returns a map of the time at which each
+// remedy first appeared.
 func (o *operator) react(ctx context.Context, before map[string]time.Time) map[string]time.Time {
 	o.working.Lock()
 	defer o.working.Unlock()

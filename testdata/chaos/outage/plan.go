@@ -50,7 +50,8 @@ const (
 const (
 	nodeCount  = 3
 	groupCount = 5
-	// loadTime is the time between the prelude and the outage. It exceeds every lost tail.
+	// loadTime is the time between the prelude and the outage. It is longer than any period of writes that a server's files may
+	// lose.
 	loadTime = 6 * time.Second
 	// lagTime is how long before the outage a lagging replica is disconnected.
 	lagTime = 300 * time.Millisecond
@@ -64,7 +65,7 @@ type plan struct {
 	// leader directs a disk fault at the leader instead of a follower. With serverCrash, it
 	// restarts the leader too.
 	leader bool
-	// operator runs the suggested commands. Unless it is absent, the masters return late.
+	// operator determines which suggested commands are run. If an operator is present, the masters restart late.
 	operator   attitude
 	durability int
 	nodeDelays [nodeCount]time.Duration
@@ -90,8 +91,8 @@ type serverPlan struct {
 	delay       time.Duration // its downtime
 }
 
-// rotation makes any 17 consecutive seeds cover every fault. Its length is odd, so the next
-// 17 repeat each fault with the other durability setting.
+// rotation lists the plans that seeds cycle through, so that any 17 consecutive seeds cover every fault. Its length is odd, so the
+// next 17 seeds repeat each fault with the other durability setting.
 var rotation = []plan{
 	{fault: stalledDisk}, {fault: powerLoss}, {fault: serverCrash}, {fault: fullDisk}, {fault: powerLoss},
 	{fault: stalledDisk, leader: true}, {fault: cleanRestart}, {fault: serverCrash, leader: true},
@@ -136,7 +137,7 @@ func (p plan) drawGroup(random *rand.Rand) groupPlan {
 	g := groupPlan{prelude: pick(random, steady, steady, switchover, failover, upgrade, divergence), oneKey: random.IntN(2) == 0}
 	size := pick(random, 2, 2, 3)
 	if (g.prelude == failover || g.prelude == divergence) && (p.durability > 0 || p.fault.hitsDisk()) {
-		size = 3 // these need a healthy replica after the prelude
+		size = 3 // these plans need a healthy replica after the prelude
 	}
 	noConf := random.IntN(4) == 0
 	for i := range size {
@@ -180,7 +181,7 @@ const (
 	otherCluster outsiderKind = "another cluster's data"
 )
 
-// exchangePlan names two servers that exchange their addresses: a and an outsider, or else a and b.
+// exchangePlan names two servers that swap addresses: server a, and either a server from outside the cluster or server b.
 type exchangePlan struct {
 	a, b     position
 	outsider outsiderKind

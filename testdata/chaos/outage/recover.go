@@ -117,7 +117,7 @@ func (g *group) served(ctx context.Context, nodes []string) error {
 	return each(nodes, func(addr string) error {
 		_, err := do(ctx, addr, "SET", "probe-"+g.ledger.prefix, "x")
 		if refusal, ok := errors.AsType[*resp.ServerError](err); ok && refusal.Code == "NOREPLICAS" {
-			return nil // the write reached the master; converged checks the replicas
+			return nil // the write reached the master; group.converged checks the replicas
 		}
 		return err
 	})
@@ -148,8 +148,8 @@ func (g *group) converged(ctx context.Context) error {
 	})
 }
 
-// force makes the server with the most writes the master. The operator gives up only what the
-// other servers still have now; writes that were overwritten earlier remain the cluster's fault.
+// force promotes the server that has the most writes. Only writes that the other servers still have count as given up by the
+// operator; writes that were overwritten earlier count as lost by the cluster.
 func (g *group) force(ctx context.Context) error {
 	master, err := g.master(ctx)
 	if err != nil {
@@ -178,7 +178,7 @@ func (g *group) force(ctx context.Context) error {
 // awaitLossReport reads the history, the alerts and the kept copies, which may trail the recovery.
 func (g *group) awaitLossReport(ctx context.Context) (err error) {
 	e := &g.evidence
-	_ = eventually(ctx, func() error { // judge reports what is still missing after the timeout
+	_ = eventually(ctx, func() error { // ignore a timeout: evidence.judge reports whatever is still missing
 		var history []entry
 		if history, err = g.cluster.history(ctx); err != nil {
 			return err

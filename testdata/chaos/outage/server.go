@@ -17,7 +17,7 @@ import (
 type server struct {
 	*lab.Redis
 	plan    serverPlan
-	name    string // s2a is the first server of group 2
+	name    string // for example, "s2a" for the first server of group 2
 	program string
 	// synced holds the length of each append-only file at the checkpoint.
 	synced map[string]int64

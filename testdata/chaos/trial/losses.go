@@ -12,15 +12,16 @@ type losses struct {
 
 func newLosses() losses { return losses{byEpoch: map[uint64]int{}, ledger: map[uint64]int{}} }
 
-// maxKeysPerCommand is the most registers that one command writes. The histories count one write per register, whereas the cluster
-// counts one per command.
+// maxKeysPerCommand is the maximum number of registers that one command writes. The histories count one write per register, whereas
+// the cluster counts one per command.
 const maxKeysPerCommand = 5
 
 // minWriteBytes is a lower bound on the replication stream bytes per written key: "$3", the key and the line endings. A multi-key
 // DEL counts as several writes.
 const minWriteBytes = 12
 
-// lose records that one of the promotions lost n writes to a key or object. With durability enabled, it also logs them.
+// lose records that n writes to a key or object were lost in one of the given promotions. With durability enabled, it also logs
+// them.
 func (t *trial) lose(of string, n int, promotions []promotion) {
 	t.losses.all += n
 	if t.opt.Durability > 0 && n > 0 {

@@ -23,7 +23,7 @@ type move struct {
 type moves struct {
 	mu      sync.Mutex
 	current []move
-	// turn is shared by migrations, and held exclusively by a rule change.
+	// turn is read-locked by migrations and write-locked by a rule change.
 	turn sync.RWMutex
 }
 

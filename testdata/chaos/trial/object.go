@@ -27,7 +27,8 @@ type object struct {
 	history []string
 	retired bool
 
-	// The replayer uses all writes and observations since born, and the first finding about the object.
+	// These fields are the replayer's input: the object's creation time, all writes and observations since then, and the first
+	// finding about it.
 	born   int64
 	writes []objectWrite
 	seen   []observation
@@ -36,13 +37,15 @@ type object struct {
 
 type objectState struct {
 	digest string
-	// from is when the write that produced this state was sent. to is when the next write was acknowledged, or 0 if none has been.
+	// The state may be observed from the time its write was sent (from) until the next write was acknowledged (to). The latter is 0
+	// while the state is current.
 	from, to int64
 	// maybe is set if the write that produced this state has not been acknowledged.
 	maybe bool
 }
 
-// keptStates exceeds the number of writes that can happen during one read.
+// keptStates is the number of recent states that an object retains. It exceeds the number of writes that can happen during one
+// read.
 const keptStates, keptHistory = 4096, 40
 
 // model is the immutable expected state of an object, and generates commands that change it.

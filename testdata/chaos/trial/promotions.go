@@ -158,10 +158,10 @@ func (w *watch) missingSinceLocked(t promotion) int64 {
 	return since
 }
 
-// keptLocked handles a promotion that returns a group to its previous master. If that server continues its own old replication ID,
-// it still has the writes that it acknowledged as master, and keptLocked returns the last time for which that is known. Otherwise
-// an intermediate master that died before being sampled would put a whole minute of writes in doubt, and checking time grows
-// exponentially with that.
+// keptLocked narrows the loss window of a promotion that fails back to the group's previous master. If that server continues its
+// old replication ID, it still has the writes that it acknowledged as master, and keptLocked returns the last time at which this
+// was observed. Without this, an intermediate master that died before being sampled would put a whole minute of writes in doubt,
+// and checking time grows exponentially with that window.
 func (w *watch) keptLocked(before []promotion, t promotion) int64 {
 	since := t.begin - unknownWindow
 	for _, b := range slices.Backward(before) {

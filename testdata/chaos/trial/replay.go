@@ -35,7 +35,8 @@ type replayer struct {
 // maxReplays is the maximum number of timelines tried for one object.
 const maxReplays = 3000
 
-// cut is a failover in an object's timeline. It happened after the first at writes, and undid the last undone of them.
+// cut is a failover in an object's timeline. Its fields give the number of writes that preceded the failover, and how many of the
+// most recent ones it undid.
 type cut struct {
 	promotion  promotion
 	at, undone int

@@ -23,7 +23,7 @@ type watch struct {
 	cut map[*member]int64
 }
 
-// sample is a server's replication state at one time. offset covers every write acknowledged before at.
+// sample is a server's replication state at one time. Its offset includes every write acknowledged before that time.
 type sample struct {
 	at      int64
 	replica bool

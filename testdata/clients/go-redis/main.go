@@ -77,7 +77,7 @@ func main() {
 	}
 	all.Wait()
 	for rest := time.Now().Add(30 * time.Second); time.Now().Before(rest) && !errors.Is(take(), redis.Nil); {
-	} // other errors come from a master that is being replaced
+	} // drain the queue, retrying errors from a master that is being replaced
 	wrong, lost := 0, 0
 	for job := range sent {
 		if taken[job] > 1 {

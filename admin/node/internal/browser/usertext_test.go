@@ -99,7 +99,7 @@ func (o outputs) redisCLI(line string, args []string) {
 	}
 }
 
-// config checks that a server can start with the users that another one saves.
+// config checks that the script users that a server saves with CONFIG REWRITE can be loaded by the spare server.
 func (o outputs) config(server *resptest.Server) {
 	o.Helper()
 	server.Do(o, "CONFIG", "REWRITE")

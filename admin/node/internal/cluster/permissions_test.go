@@ -35,7 +35,7 @@ func TestRestartedNodeDoesNotUseOutdatedUsers(t *testing.T) {
 	c.Stop(2)
 	want(c.As(0, "admin", "boss", "ACL", "DELUSER", "ann"), "1")
 	create("bob", "new")
-	time.Sleep(1400 * time.Millisecond) // the leader's replication backs off, so the node finds the leader before it gets the changes
+	time.Sleep(1400 * time.Millisecond) // let the leader's Raft replication back off, so that the restarted node finds the leader before it receives the changes
 
 	c.Launch(2)
 	if status, _ := c.Token(2, "ann", "old"); status != http.StatusServiceUnavailable && status != http.StatusUnauthorized {

@@ -170,7 +170,7 @@ func TestDemoTemporary(t *testing.T) {
 		}
 		nodetest.Do(t, nodes[0], "SET", "key", "value")
 		pids := d.children(t)
-		if replicas == "0" { // one node cannot manage a replica
+		if replicas == "0" { // with a replica, a single-node demo uses unmanaged servers
 			pids = append(pids, demoServers(t, nodes[0])...)
 		}
 		if d.Signal(signal); !d.Succeeded() && signal == syscall.SIGTERM {

@@ -78,7 +78,8 @@ func TestManagedLifecycle(t *testing.T) {
 	s.Run("node remove " + victim)
 	load.verify()
 
-	// Copies can be ordered only by a heartbeat that follows the last AOF rewrite.
+	// Wait for a new heartbeat: after the power cut, the cluster needs one written after the last AOF rewrite to find the newest
+	// copy.
 	beats := map[string]string{}
 	for _, v := range nodetest.Attached(s.Settled().Machines...) {
 		beats[v.Addr] = s.Direct(v.Addr, "GET", fence.HeartbeatKey).Text()

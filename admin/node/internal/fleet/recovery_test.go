@@ -73,7 +73,8 @@ func TestManagedQuorumRecovery(t *testing.T) {
 	s.VerifyIntact(before)
 }
 
-// TestManagedRecoveryWithLostMachines abandons one lost machine by command, and the other after server-replace-after.
+// TestManagedRecoveryWithLostMachines recovers with two machines lost. One is removed by command, and the other automatically after
+// server-replace-after.
 func TestManagedRecoveryWithLostMachines(t *testing.T) {
 	t.Parallel()
 	s := nodetest.NewSite(t, 0, 1, 1)

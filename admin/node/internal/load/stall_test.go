@@ -34,7 +34,7 @@ func watchStall(tb testing.TB) *stall {
 	ended.Go(func() {
 		for ctx.Err() == nil {
 			begin := time.Now()
-			time.Sleep(stallEvery) // the oversleep is the measurement
+			time.Sleep(stallEvery) // any time beyond the requested sleep counts as a stall
 			_, err := file.WriteAt([]byte("x"), 0)
 			if err == nil {
 				err = file.Sync()

@@ -39,7 +39,7 @@ func TestManualHasRedisCommands(t *testing.T) {
 	var rows []string
 	for c := range command.Every() {
 		parent, _, isSub := strings.Cut(c.Name, "|")
-		// List a container by its subcommands, unless all of them are refused.
+		// List a container command, such as CLIENT, by its subcommands, unless all of them are unsupported.
 		if isSub && !command.Lookup([]byte(parent)).Supported() || len(c.Subs) > 0 && c.Supported() && !c.CheckArity(1) {
 			continue
 		}

@@ -46,7 +46,7 @@ func build(name, commands string) (string, error) {
 	return path, nil
 }
 
-// current relies on go build to leave an up-to-date binary alone.
+// current builds the working tree's binary once per process. This is cheap, because go build skips an up-to-date binary.
 var current = sync.OnceValues(func() (string, error) {
 	return build("current", `go build -ldflags "-X main.version=`+Version+`" -o "$OUT" .`)
 })

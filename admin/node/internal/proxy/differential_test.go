@@ -18,8 +18,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// FuzzLikeRedis runs a generated multi-client scenario against a node and a plain server, and compares every reply, the
-// keyspace events and the final data. The seed also draws the cluster's settings.
+// FuzzLikeRedis runs a generated multi-client scenario against a node and a plain server, and compares every reply, the keyspace
+// events and the final data. The seed also determines the cluster's settings.
 func FuzzLikeRedis(f *testing.F) {
 	resptest.Needs(f, 7, 0)
 	for seed := range uint64(8) {
@@ -79,7 +79,7 @@ func newDifferential(t *testing.T, seed uint64) *differential {
 	d.features = drawFeatures(seed, d.Rand)
 	t.Logf("%+v", d.features)
 	cfg := nodetest.NewConfig(t)
-	cfg.Loops = 1 // only one event loop serves blocked clients in order
+	cfg.Loops = 1 // blocked clients are served in order only within a single event loop
 	c, plain := nodetest.NewClusterOf(t, cfg), resptest.StartRedis(t)
 	nodetest.RelaxTimeouts(t, c.Addr(0))
 	groups := [][]string{{resptest.StartRedis(t).Addr}}
@@ -209,7 +209,7 @@ func (d *differential) same(w *twin, lines ...string) {
 	}
 	d.send(w.plain, lines...)
 	for i, want := range d.read(w.plain, n) {
-		if got[i] != want && !strings.HasPrefix(lines[i], "PUBLISH") { // a node counts event loops, not subscribers
+		if got[i] != want && !strings.HasPrefix(lines[i], "PUBLISH") { // a node's PUBLISH reply counts subscribed event loops, not clients
 			d.fail("command %d, %s: got %q, want %q", i, lines[i], got[i], want)
 		}
 	}

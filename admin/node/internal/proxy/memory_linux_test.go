@@ -52,7 +52,7 @@ func TestMemoryCap(t *testing.T) {
 		}},
 		{"concurrent SETs", 0, func(n *cappedNode) {
 			request := encode("SET", "a", value(k*300<<17))
-			resptest.WaitFor(n.t, "a SET to succeed", func() bool { // the loops may evict each other's last client
+			resptest.WaitFor(n.t, "a SET to succeed", func() bool { // retry, because the event loops may evict all of these clients at the same time
 				return slices.Contains(n.all(6, request, "+OK", "-OOM", "-ERR group", "closed"), "+OK")
 			})
 		}},
@@ -214,7 +214,7 @@ func (n *cappedNode) all(clients int, request []byte, prefixes ...string) []stri
 	return replies
 }
 
-// watchBystander writes to both groups through both loops until stop is called.
+// watchBystander runs unrelated clients that write to both groups through both event loops, until stop is called.
 func (n *cappedNode) watchBystander() (stop func()) {
 	done := make(chan struct{})
 	var wg sync.WaitGroup

@@ -26,8 +26,8 @@ type jobRun struct {
 	flushes bool
 }
 
-// TestJobsUnderRandomSettings draws a job and the settings that interact with it. Replies, data and keyspace events must equal
-// those of a plain server, and the source must evict nothing.
+// TestJobsUnderRandomSettings runs a random job under random values of the settings that affect it. Replies, data and keyspace
+// events must equal those of a plain server, and the source must evict nothing.
 func TestJobsUnderRandomSettings(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
@@ -121,7 +121,8 @@ const (
 	activeKeys  = 40
 )
 
-// fill stores a hash and padding in group 1, and enough lasting TTLs that a server is slow to notice the expired keys.
+// fill stores a large hash and a padding string in group 1. It also stores many keys with long TTLs, which slow down a server's
+// active expiry of other keys.
 func (r *jobRun) fill() {
 	inSource := func(prefix string) string {
 		return resptest.Keys(1, prefix, func(slot int) bool { return slot < 512 })[0]

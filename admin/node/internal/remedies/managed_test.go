@@ -126,7 +126,7 @@ func automationPaused(t *testing.T) *operator {
 	return o
 }
 
-// managedGroupLost expects only the keys of the other group to survive.
+// managedGroupLost provokes the permanent loss of a managed group. Only the keys of the other group are expected to survive.
 func managedGroupLost(t *testing.T) *operator {
 	s := nodetest.NewSite(t, 2)
 	o := managed(s, 2, 0)
@@ -152,7 +152,8 @@ func groupInOneZone(t *testing.T) *operator {
 	return crowded(t, func(*nodetest.Process) []string { return []string{"--zone", "east"} }, "--zone", "west")
 }
 
-// groupOnOneHost uses a name for the loopback interface that the warning does not exempt.
+// groupOnOneHost places a group's servers on one host. Loopback is exempt from the warning, so it uses a name for that interface
+// that is not recognized as loopback.
 func groupOnOneHost(t *testing.T) *operator {
 	return crowded(t, func(p *nodetest.Process) []string {
 		return []string{"--advertise-addr", strings.Replace(p.Addr, "127.0.0.1", "LOCALHOST", 1)}
@@ -191,7 +192,8 @@ func TestManagedCertificateRemedy(t *testing.T) {
 	o.verify("server-denied")
 }
 
-// TestPlannedWorkKeepsHealth watches every node, with and without the leader's warnings.
+// TestPlannedWorkKeepsHealth checks that every node reports good health during planned maintenance, both in its local view and with
+// the leader's warnings.
 func TestPlannedWorkKeepsHealth(t *testing.T) {
 	t.Parallel()
 	s := nodetest.NewSite(t, 2, 2, 2)

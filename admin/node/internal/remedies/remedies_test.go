@@ -18,7 +18,8 @@ import (
 // remedyCase is a problem and one of its remedies.
 type remedyCase struct {
 	code string
-	// condition is part of the condition of the alternative to follow. If it is empty, the unconditional commands are run.
+	// condition selects the alternative remedy to follow, by a substring of its condition. If it is empty, the unconditional
+	// commands are run.
 	condition string
 	// provoke starts a cluster, writes keys and causes the problem.
 	provoke func(*testing.T) *operator
@@ -139,7 +140,8 @@ func replicaAddressLeadsToMaster(t *testing.T) *operator {
 	return o
 }
 
-// masterReplicatesFromOutsider breaks the replica's credentials, so that it does not copy the outsider's data too.
+// masterReplicatesFromOutsider makes a master replicate from a server outside the cluster. It breaks the replica's credentials, so
+// that the replica keeps the group's data.
 func masterReplicatesFromOutsider(t *testing.T) *operator {
 	servers := nodetest.Replicated(t, 1)
 	o, c := external(t, servers...)
@@ -199,7 +201,7 @@ func masterNearlyFull(t *testing.T) *operator {
 	return o
 }
 
-// groupRolledBack restarts servers without config files in their roles from before a failover.
+// groupRolledBack causes a rollback: servers without config files restart in the roles that they had before a failover.
 func groupRolledBack(t *testing.T) *operator {
 	a := resptest.StartRedis(t, "--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0")
 	b := resptest.StartRedis(t, "--appendonly", "yes", "--replicaof", "127.0.0.1", fmt.Sprint(a.Port))

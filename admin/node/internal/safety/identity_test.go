@@ -223,7 +223,8 @@ func TestOwnDataRaisesNoAlarm(t *testing.T) {
 	}
 }
 
-// TestConfigRewriteDoesNotDisarmTheGuard restarts a master that has lost data from a config file that an operator has rewritten.
+// TestConfigRewriteDoesNotDisarmTheGuard checks that the restart guard still protects the replica if an operator runs CONFIG
+// REWRITE on a master, which then restarts with data missing.
 func TestConfigRewriteDoesNotDisarmTheGuard(t *testing.T) {
 	t.Parallel()
 	for name, args := range map[string][]string{"no persistence": nil, "old snapshot": {"--save", "3600 1"}} {
@@ -242,7 +243,7 @@ func TestConfigRewriteDoesNotDisarmTheGuard(t *testing.T) {
 					return nil
 				})
 			}
-			if args == nil { // the password is revoked in advance, so the restart can follow immediately
+			if args == nil { // without persistence, the replication password is revoked even before the rewrite, so the master could restart immediately
 				awaitRevoked()
 			}
 			master.Do(t, "CONFIG", "REWRITE")

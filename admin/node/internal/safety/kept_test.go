@@ -181,8 +181,8 @@ func TestOlderReplicaKeepsItsData(t *testing.T) {
 	}
 }
 
-// TestOlderLoserIsKept checks that the data of a server that cannot rejoin is kept, because it may have writes that the master
-// lacks.
+// TestOlderLoserIsKept checks that the data of a server whose version is too old to rejoin is kept, because it may have writes that
+// the master lacks.
 func TestOlderLoserIsKept(t *testing.T) {
 	t.Parallel()
 	older, newer := resptest.StartRedis(t, nodetest.WithAOF...), resptest.StartNewer(t, nodetest.WithAOF...)

@@ -11,7 +11,7 @@ import (
 	"codis/router/secure/securetest"
 )
 
-// TestFailoverDuringCertificateRenewal replaces the backend certificate without its key. Running nodes keep the old pair. A
+// TestFailoverDuringCertificateRenewal replaces the backend certificate but not its key. Running nodes keep the old pair. A
 // restarted node has no valid pair, and must not remain the leader.
 func TestFailoverDuringCertificateRenewal(t *testing.T) {
 	t.Parallel()

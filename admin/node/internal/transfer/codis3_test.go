@@ -148,7 +148,7 @@ func TestFromCodis3WithAShortStop(t *testing.T) {
 	select {
 	case err := <-imported:
 		t.Fatalf("the import has not waited for the proxies: %v", err)
-	case <-time.After(300 * time.Millisecond): // long enough for an import that does not wait
+	case <-time.After(300 * time.Millisecond): // an import that did not wait would have finished by now
 	}
 	old.shutdown()
 	stopped := time.Now()

@@ -11,8 +11,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// TestUpgradeInMidMove upgrades format 4 nodes one at a time during a running, paused or canceled migration. The migration must
-// finish with every key intact. New migrations must wait for the upgrade and report that as their reason.
+// TestUpgradeInMidMove upgrades nodes of state format 4 one at a time during a running, paused or canceled migration. The migration
+// must finish with every key intact. New migrations must wait for the upgrade and report that as their reason.
 func TestUpgradeInMidMove(t *testing.T) {
 	t.Parallel()
 	old := format4.binary(t)
@@ -37,7 +37,7 @@ func TestUpgradeInMidMove(t *testing.T) {
 	}
 }
 
-// TestUpgradeInMidCopy checks that a job that format 5 has left half copied finishes after a rolling upgrade.
+// TestUpgradeInMidCopy checks that a job that is half copied under state format 5 finishes after a rolling upgrade.
 func TestUpgradeInMidCopy(t *testing.T) {
 	t.Parallel()
 	u := &midMove{T: t, nodes: nodetest.StartProcessesOf(t, format5.binary(t)), want: map[string]string{}}

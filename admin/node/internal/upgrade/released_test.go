@@ -35,7 +35,7 @@ func TestReleasedInterface(t *testing.T) {
 	add := func(format string, args ...any) { today[fmt.Sprintf(format, args...)] = true }
 	addCommands(t, add)
 	addGrammar(t, c.Addr(0), add)
-	nodetest.WaitFor(t, "error rates", func() error { // they are reported only while errors occur
+	nodetest.WaitFor(t, "error rates", func() error { // error rates are reported only while errors occur
 		if _, err := nodetest.Try(t, c.Addr(0), "INCR", "text"); err == nil {
 			t.Fatal("INCR of a non-integer succeeded")
 		}
