@@ -69,8 +69,8 @@ func (c *cluster) load(seed uint64, count, keys int) (users []*user, stop func()
 	return users, sync.OnceFunc(func() { ended.Store(true); all.Wait() })
 }
 
-// TestJobsSurviveLeaderChanges migrates slots back and forth under client writes (SAFETY M6). Leaders die at random points and
-// overlap, proposal replies are lost, and jobs are paused and cancelled.
+// TestJobsSurviveLeaderChanges migrates slots back and forth under client writes (SAFETY M6). It kills leaders at random, briefly
+// runs two at once, drops proposal replies, and pauses and cancels jobs.
 func TestJobsSurviveLeaderChanges(t *testing.T) {
 	resptest.CheckLeaks(t)
 	limit := 12 * time.Second

@@ -29,7 +29,7 @@ type claims struct {
 
 	// follower reads the target's replication stream. It is nil if the target denies access.
 	follower  *stream.Follower
-	marked    int64 // the mover's latest transaction in the stream
+	marked    int64 // ID of the mover's latest transaction in the stream
 	touchedMu sync.Mutex
 	touched   map[int][][]byte // names that clients have written, by database
 
@@ -38,7 +38,7 @@ type claims struct {
 
 	mu     sync.Mutex
 	target *pipeline.Conn
-	latest map[int][][]byte // the names of the last Claim, by database
+	latest map[int][][]byte // the key names passed to the last Claim call, by database
 }
 
 // releaseEvery is the interval at which names written by clients are removed from the set.
@@ -60,7 +60,7 @@ func (b *batch) openClaims(ctx context.Context, s *topology.State, name string) 
 		err = b.dropReserved(ctx, c.target, b.task)
 	}
 	if err == nil {
-		handler := stream.Handler{Written: c.written, Flushed: func(int) {}} // the mover detects a flush by its marker
+		handler := stream.Handler{Written: c.written, Flushed: func(int) {}} // flushes are ignored here; the mover detects them through its marker key
 		c.follower, err = stream.Follow(ctx, b.c.options(s, b.to, s.Groups[b.to].Master, toolName), handler)
 	}
 	if err != nil && !errors.Is(err, stream.ErrRefused) {
@@ -73,7 +73,7 @@ func (b *batch) openClaims(ctx context.Context, s *topology.State, name string) 
 	c.releaser.Go(func() {
 		for catchup.Sleep(ctx, releaseEvery) == nil {
 			c.mu.Lock()
-			_ = c.release(ctx) // the next Claim retries and reports the error
+			_ = c.release(ctx) // on error, the next Claim call retries and reports it
 			c.mu.Unlock()
 		}
 	})
@@ -86,7 +86,7 @@ func (c *claims) written(w stream.Write) {
 	case string(w.Key) == c.mark:
 		c.marked = w.Transaction
 	case w.Transaction != 0 && w.Transaction == c.marked:
-	case w.Command == "del", w.Command == "unlink", w.Command == "hdel": // expirations are replicated as these commands
+	case w.Command == "del", w.Command == "unlink", w.Command == "hdel": // may be an expiry rather than a client write
 	case !fence.IsReserved(w.Key) && c.match(w.DB, w.Key):
 		c.touchedMu.Lock()
 		defer c.touchedMu.Unlock()
@@ -147,10 +147,11 @@ func (c *claims) Claim(ctx context.Context, db int, writes, deletions [][]byte) 
 	return copies, err
 }
 
-// grace bounds how long a failed batch waits for the target to update the set.
+// grace bounds how long a failed batch waits for the target to update the set of claims.
 const grace = 2 * time.Second
 
-// withGrace returns a context that is cancelled grace later than ctx, so that a request in flight leaves the connection usable.
+// withGrace returns a context that is cancelled one grace period after ctx, so that a request in flight can finish and leave its
+// connection usable.
 func withGrace(ctx context.Context) (context.Context, func()) {
 	longer, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, func() { cancel(context.Cause(ctx)) }) })
@@ -164,7 +165,7 @@ func withGrace(ctx context.Context) (context.Context, func()) {
 func (c *claims) settle(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), grace)
 	defer cancel()
-	defer context.AfterFunc(ctx, c.stop)() // the releaser may hold the lock
+	defer context.AfterFunc(ctx, c.stop)() // on timeout, stop the releaser goroutine, which may hold the lock
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	_ = c.sync(ctx) // fails after FLUSHALL, or if the target is down
@@ -207,7 +208,7 @@ func (c *claims) close() {
 	c.target.Close()
 }
 
-// claimed lists the copies that a batch has written to its target.
+// claimed returns a Lister for the copies that a batch has written to its target.
 func claimed(set string) mover.Lister {
 	return func(ctx context.Context, c *pipeline.Conn, visit mover.Visit) error {
 		return c.EachDatabase(ctx, func(db pipeline.Database) error {

@@ -32,7 +32,7 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	for _, group := range []int{t.from, t.to} {
 		c, err := r.connectAsOwner(ctx, s, group, name)
 		if err != nil && group != other && group == t.from {
-			continue // the source serves the slots, and only format 4 left reserved keys on it
+			continue // optional: the source keeps the slots, and has reserved keys only after a legacy migration
 		}
 		if err != nil {
 			return err
@@ -46,7 +46,7 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	if err := r.confirm(ctx); err != nil {
 		return err
 	}
-	// Delete the reserved keys last, because format 4 needs them to locate keys.
+	// Delete the reserved keys last, because legacy (format 4) migrations need them to locate client keys.
 	slots := slotsOf(t.moves)
 	list := mover.Scan(matchOf(s, t))
 	if j.Rule != "" && other == t.to {
@@ -97,7 +97,7 @@ func (r *run) keepsSource(ctx context.Context, target int, batch uint64) (bool, 
 	return verdict.Keep, nil
 }
 
-// connectAsOwner calls takeOver for a group's master and connects to it.
+// connectAsOwner fences off former leaders on a group's master (see takeOver) and connects to it.
 func (r *run) connectAsOwner(ctx context.Context, s *topology.State, group int, name string) (*pipeline.Conn, error) {
 	if err := r.takeOver(ctx, s, group); err != nil {
 		return nil, err

@@ -16,7 +16,8 @@ import (
 const (
 	// maxCutovers is the number of cutover attempts before a batch is restarted.
 	maxCutovers = 10
-	// firstAllowance is the number of extra bytes that the first cutover may copy. It doubles with each attempt.
+	// firstAllowance is the number of bytes that the first cutover attempt may copy beyond its budget. The allowance doubles with
+	// each attempt.
 	firstAllowance = 1 << 20
 )
 

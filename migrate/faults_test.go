@@ -34,7 +34,7 @@ func TestFaultyTargetDoesNotAffectClients(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, layout{groups: 2})
-			c.store.Must(topology.SettingSet{Name: "hold-deadline", Value: "20s"}) // exposes a cutover that waits for the target
+			c.store.Must(topology.SettingSet{Name: "hold-deadline", Value: "20s"}) // a long deadline makes a cutover that waits for the target visible as latency
 			c.assign(1)
 			want := c.fill(1, 3000)
 			users, stop := c.load(3, 2, 100)
@@ -44,7 +44,7 @@ func TestFaultyTargetDoesNotAffectClients(t *testing.T) {
 			resptest.WaitFor(t, "progress", func() bool { p, _ := leader.Live(job); return p.Keys > 100 })
 			test.inject(t, c)
 			if test.write != "" {
-				c.master(1).Do(t, "CONFIG", "SET", "rdbcompression", "no") // a compressed DUMP would fit
+				c.master(1).Do(t, "CONFIG", "SET", "rdbcompression", "no") // a compressed DUMP payload would stay below the size limit
 				must(t, c.master(1).Client(t), "EVAL", test.write, "0")
 			}
 			c.waitReason(job, test.reason)
@@ -192,7 +192,7 @@ func TestFlushNeitherLosesNorResurrectsKeys(t *testing.T) {
 			must(t, c.master(group).Client(t), "FLUSHALL")
 			must(t, c.master(1).Client(t), "SET", "new", "1")
 			want := contents(t, c.master(1))
-			if group == 1 { // the target's databases are copied again without a restart
+			if group == 1 { // only FLUSHALL on the source restarts the batch
 				c.waitReason(job, mover.ErrAgain.Error())
 			}
 			c.unthrottle(job)

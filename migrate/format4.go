@@ -24,7 +24,7 @@ import (
 // errLost is returned when the record of migrated keys is missing.
 var errLost = errors.New("the sets of migrated keys are missing (after a flush, restore or eviction)")
 
-// format4Batch is an unfinished batch of the format 4 protocol.
+// format4Batch is an unfinished batch of the legacy migration protocol (state format 4).
 type format4Batch struct {
 	*batch
 	b     topology.Batch
@@ -139,7 +139,7 @@ func (o *format4Batch) propagateDeletions(ctx context.Context, s *topology.State
 			return err
 		}
 		for _, slot := range (topology.Batch{Ranges: o.moves}).Slots() {
-			for _, epoch := range []uint64{o.epoch, o.b.Was} { // L, or M if the set has not been renamed yet
+			for _, epoch := range []uint64{o.epoch, o.b.Was} { // the set of migrated keys has the old epoch until it is renamed
 				if err := o.propagateSlot(ctx, from, slot, string(fence.AppendMovedKey(nil, slot, epoch))); err != nil {
 					return err
 				}

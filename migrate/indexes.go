@@ -42,14 +42,14 @@ func (b *batch) index(ctx context.Context, s *topology.State) (*keyindex.Index, 
 	if err != nil {
 		return nil, err
 	}
-	if x, _ = b.indexes.use(key, b.epoch, fresh); x != fresh { // a parallel batch was faster
+	if x, _ = b.indexes.use(key, b.epoch, fresh); x != fresh { // a concurrent batch installed its index first
 		fresh.Close()
 	}
 	return x, nil
 }
 
-// use returns the working index of a source, or else installs fresh, which may be nil. dropped is the error of a failed index that
-// was discarded.
+// use returns the source's index if it is usable, and otherwise installs fresh, which may be nil. If a failed index was discarded,
+// dropped is its error.
 func (all *indexes) use(key indexKey, epoch uint64, fresh *keyindex.Index) (_ *keyindex.Index, dropped error) {
 	all.mu.Lock()
 	defer all.mu.Unlock()

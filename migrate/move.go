@@ -67,8 +67,8 @@ func (r *run) move(ctx context.Context, t task) error {
 // errReplaced is returned when keys were deleted on a master that has been or is being replaced.
 var errReplaced = errors.New("its master has changed, and the new one may still have the copies")
 
-// cleaned completes a batch whose keys were deleted on the master that a group promoted at epoch since. It reports progress first,
-// because completing the batch may finish the job and freeze its Reason.
+// cleaned completes a batch after its keys were deleted in a group. It fails if the group's promotion epoch no longer equals since.
+// It reports progress first, because completing the batch may finish the job and freeze its Reason.
 func (r *run) cleaned(ctx context.Context, t task, epoch uint64, group int, since uint64) error {
 	if s := r.c.store.State(); s.Groups[group].Promoted != since || promoting(s, group) {
 		return fmt.Errorf("delete copies in group %d: %w", group, errReplaced)
@@ -107,7 +107,7 @@ func (b *batch) execute(ctx context.Context, s *topology.State, unfollowed bool)
 	}
 	if err != nil {
 		if b.claims != nil {
-			_, _ = b.c.propose(ctx, topology.SlotsRelease{Job: b.job, Epoch: b.epoch}) // paused clients must not wait for settle
+			_, _ = b.c.propose(ctx, topology.SlotsRelease{Job: b.job, Epoch: b.epoch}) // resume paused clients before the slow claims cleanup
 			b.claims.settle(ctx)
 		}
 		return err
@@ -124,7 +124,7 @@ func (b *batch) execute(ctx context.Context, s *topology.State, unfollowed bool)
 		return err
 	}
 	if keep, err := b.keepsSource(ctx, b.to, b.epoch); keep || err != nil {
-		return cmp.Or(err, tasks.ErrStale) // cleanUp takes over
+		return cmp.Or(err, tasks.ErrStale) // the cleanUp task finishes the batch
 	}
 	if b.mover.Followers() < len(s.Groups[b.from].Servers)-1 { // a replica that has reconnected also needs the deletions
 		b.mover.SetFollowers(len(b.inSyncReplicas(ctx, s, b.from)[b.from]))
@@ -132,7 +132,7 @@ func (b *batch) execute(ctx context.Context, s *topology.State, unfollowed bool)
 	return b.mover.Unlink(ctx) // even if the job has been cancelled since the switch
 }
 
-// open takes over both masters and creates the mover.
+// open fences off former leaders on both masters and creates the mover.
 func (b *batch) open(ctx context.Context, s *topology.State, name string, unfollowed bool) (err error) {
 	for _, group := range []int{b.from, b.to} {
 		if err := b.takeOver(ctx, s, group); err != nil {
@@ -189,7 +189,7 @@ func (r *run) recordAttempt(t task, epoch uint64) {
 	r.reached[t.taskKey] = r.copied[epoch]
 }
 
-// inSyncReplicas returns, by group, the replicas that are connected to their masters. A migration waits only for these.
+// inSyncReplicas returns, by group, the replicas that are connected to their masters. A migration does not wait for other replicas.
 func (r *run) inSyncReplicas(ctx context.Context, s *topology.State, groups ...int) map[int][]string {
 	var replicas []redis.Target
 	var of []int

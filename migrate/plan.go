@@ -54,7 +54,8 @@ type observation struct {
 	maxSlots map[[2]int]int
 }
 
-// These bound a batch, and so the work that a failure or a leader change discards. batchSeconds applies to rate limits.
+// These constants limit the size of a batch, and thus the work lost to a failure or leader change. Under a rate limit, a batch is
+// sized to take at most batchSeconds.
 const (
 	batchKeys    = 1_000_000
 	batchBytes   = 1 << 30
@@ -102,7 +103,7 @@ func plan(s *topology.State, o observation) []task {
 	slices.SortStableFunc(moves, func(a, b task) int { return cmp.Compare(o.failed[a.taskKey], o.failed[b.taskKey]) })
 	limit := s.Settings.Int("migrate-parallel")
 	if _, ok := s.RuleJob(); ok {
-		limit = 1 // SAFETY C1
+		limit = 1 // rule jobs run one batch at a time (SAFETY C1)
 	}
 	for _, t := range moves {
 		if !pairs[t.from][[2]int{t.from, t.to}] && len(pairs[t.from]) < limit && len(pairs[t.to]) < limit {

@@ -8,7 +8,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// postponed holds the slots of a job that have a key that cannot be copied. They are retried one at a time, after the others.
+// postponed holds a job's slots that contain an uncopyable key. They are retried one at a time, after all other slots.
 type postponed struct {
 	mu    sync.Mutex
 	slots []postponedSlot // least recently tried first
@@ -34,8 +34,8 @@ func (p *postponed) remove(migrated *[topology.SlotCount]bool) {
 	p.slots = slices.DeleteFunc(p.slots, func(s postponedSlot) bool { return migrated[s.slot] })
 }
 
-// eligible removes the postponed slots from moves. If none is left, it returns the next slot to retry.
-// All moves have the same groups.
+// eligible returns moves without the postponed slots or, if nothing else is left, the next postponed slot to retry. All moves must
+// have the same source and target.
 func (p *postponed) eligible(moves []topology.SlotMove) (rest []topology.SlotMove) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -30,7 +30,8 @@ const (
 	ResultFail Result = "fail"
 )
 
-// CheckKeys is the name of the check for stray keys on the target. A job with consent to delete them starts even if it fails.
+// CheckKeys is the name of the check for stray keys on the target. If the operator has agreed to delete them, the job starts even
+// if this check fails.
 const CheckKeys = "keys"
 
 // Check is one line of a Report.
@@ -99,7 +100,7 @@ func (c *Controller) Preflight(ctx context.Context, moves []topology.SlotMove) (
 	return c.preflight(ctx, c.store.State(), pairsOf(moves))
 }
 
-// PreflightRule is Preflight for the rule job of s, a state that need not be committed.
+// PreflightRule is like Preflight, but checks the co-location rule job in s. The state s need not be committed.
 func (c *Controller) PreflightRule(ctx context.Context, s *topology.State) (Report, error) {
 	j, ok := s.RuleJob()
 	if !ok {

@@ -43,7 +43,7 @@ func (m serverMemory) free() int64 {
 	return 1 << 62
 }
 
-// backlog warns if the replication backlog, which only the migration needs, can fill the source.
+// backlog warns if the replication backlog that the migration creates could exhaust the source's memory.
 func (i *inspection) backlog(ctx context.Context, from, _ *pipeline.Conn) error {
 	fields, err := from.Info(ctx)
 	source := serverMemory{from.Addr(), fields}
@@ -55,7 +55,7 @@ func (i *inspection) backlog(ctx context.Context, from, _ *pipeline.Conn) error 
 	return err
 }
 
-// mayEvict reports whether a migration may make a server with this maxmemory-policy evict keys.
+// mayEvict reports whether a migration is allowed to cause evictions on a server with this maxmemory-policy.
 func mayEvict(s *topology.State, policy string) bool {
 	allowed := s.Settings.Text("migrate-eviction")
 	return allowed == "any" && policy != "noeviction" || allowed == "allkeys" && strings.HasPrefix(policy, "allkeys")
@@ -100,8 +100,8 @@ func (z sizing) tight() bool {
 	return false
 }
 
-// check compares the keys that move with the memory of their targets. It returns one check for each pair, followed by one for
-// each rule whose slot migrates.
+// check compares the size of the migrating keys with their targets' free memory. It returns one Check per pair of groups, followed
+// by one per co-location rule whose slot migrates.
 func (z sizing) check(ctx context.Context, sample int64) Report {
 	estimate, perKey := z.estimate, int64(0)
 	if len(z.pairs) > 0 && z.pairs[0].job.Rule != "" {

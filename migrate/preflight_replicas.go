@@ -29,7 +29,7 @@ func (i *inspection) checkReplicas() bool {
 	return i.report.Err() == nil
 }
 
-// durable fails unless enough of the given replicas count for durability-replicas in a group (SAFETY M5).
+// durable returns an error if too few of the given replicas count toward the durability-replicas setting (SAFETY M5).
 func durable(s *topology.State, group int, replicas []string) error {
 	g, have := s.Groups[group], 0
 	for _, server := range g.Servers {

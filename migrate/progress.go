@@ -101,8 +101,8 @@ func (c *Controller) explain(planned []task, o observation, waits map[uint64]str
 	}
 }
 
-// why returns the job's most relevant reason: that of the started batch with the lowest epoch, or else one that prevents a batch
-// from starting.
+// why returns the most relevant reason why the job is blocked. It prefers the oldest started batch, and then batches that cannot
+// start.
 func (t *jobProgress) why() string { return t.whyExcept(taskKey{}) }
 
 // whyExcept is like why, but ignores one task.
@@ -177,13 +177,13 @@ type reported struct {
 	reason string
 }
 
-// reportDue reports whether a new progress report should be committed. Every node writes and applies each report, which delays
-// clients by 5-10 ms on busy cores. A new reason is therefore reported immediately, but progress only once per interval.
+// reportDue reports whether a new progress report should be committed. Every node logs and applies each report, which delays
+// clients by 5-10 ms under CPU load. A new blocking reason is reported immediately, but progress only once per interval.
 func reportDue(was, now reported, every time.Duration) bool {
 	return now.reason != was.reason || now.keys != was.keys && now.at.Sub(was.at) >= every
 }
 
-// report commits each job's progress and reason whenever reportDue returns true.
+// report commits each job's progress and blocking reason whenever reportDue returns true.
 func (r *run) report(ctx context.Context) {
 	last := map[uint64]reported{}
 	for catchup.Sleep(ctx, r.c.cfg.ReportEvery/4) == nil {

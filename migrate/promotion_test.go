@@ -13,7 +13,7 @@ import (
 // promotion switches a group over to its first replica as package failover does, with all nodes paused and the offsets equal.
 func (c *cluster) promotion(group int) {
 	c.tb.Helper()
-	resptest.Needs(c.tb, 6, 2) // CLIENT PAUSE WRITE
+	resptest.Needs(c.tb, 6, 2) // for CLIENT PAUSE WRITE
 	old, next := c.servers[group][0], c.servers[group][1]
 	epoch := c.store.Must(topology.PromotionBegin{Group: group, Kind: topology.PromotionSwitchover, From: old.Addr, FromRunID: c.recordedRun(group), To: next.Addr})
 	if _, err := c.store.Barrier(c.tb.Context(), epoch); err != nil {
@@ -42,7 +42,8 @@ func replication(tb testing.TB, c *resp.Client) map[string]string {
 	return resp.ParseInfo(must(tb, c, "INFO", "replication").Text())
 }
 
-// TestCleanupOnAReplacedMasterDoesNotCount covers finished and ongoing promotions (SAFETY M6).
+// TestCleanupOnAReplacedMasterDoesNotCount checks that a cleanup is rejected if the master has been or is being replaced (SAFETY
+// M6).
 func TestCleanupOnAReplacedMasterDoesNotCount(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2, replicas: 1})

@@ -46,7 +46,7 @@ func (r *run) prepareRule(ctx context.Context, s *topology.State, t *task) error
 	r.mu.Lock()
 	r.ruleKeysPerSlot = float64(report[0].Keys) / float64(countOf(t.moves))
 	r.mu.Unlock()
-	_, err = r.c.barrier(ctx, s) // stops repairs, as in clearTarget
+	_, err = r.c.barrier(ctx, s) // keeps repairs from deleting the copies; see clearTarget
 	return err
 }
 
@@ -68,8 +68,8 @@ func (z sizing) estimateRule(ctx context.Context, sample int64) (report Report) 
 	return report
 }
 
-// checkNames looks for names of the rule's keys that exist in two groups. At least one of two such keys is stranded, that is,
-// outside the group that serves its name, so only stranded keys are looked up.
+// checkNames looks for keys that match the rule and exist in two groups under the same name. One of each such pair must be
+// stranded, that is, outside the group that serves its name, so only stranded keys are looked up.
 func (c *Controller) checkNames(ctx context.Context, s *topology.State, j topology.Job, pairs []pairMoves) (Check, error) {
 	var groups []int
 	for _, p := range pairs {

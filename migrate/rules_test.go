@@ -28,7 +28,7 @@ func sharded(t *testing.T, n int) (*cluster, map[string]string) {
 	return c, c.placedKeys()
 }
 
-// queueRule gathers "q:" in group 1.
+// queueRule co-locates all keys with the prefix "q:" in group 1.
 var queueRule = topology.Rule{Name: "q", Prefixes: []string{"q:"}, Slot: 5}
 
 // placedKeys returns the keys of all groups, and fails if one is not in the group that serves it.

@@ -100,7 +100,7 @@ func (r *run) work(ctx context.Context, t task) error {
 	s := r.c.store.State()
 	if key := (*mover.KeyError)(nil); t.step == stepMove && s.Jobs[t.job].Rule == "" && errors.As(err, &key) {
 		if reason = ""; progress.postponed.add(s.Placement().Slot(key.DB, []byte(key.Key)), key) {
-			err = tasks.ErrStale // the other slots need no backoff
+			err = tasks.ErrStale // skip the backoff, because the other slots can proceed
 		}
 	}
 	progress.setReason(t.taskKey, reason)

@@ -75,7 +75,7 @@ func TestRejectedKeyDelaysOnlyItsSlot(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)
-	c.master(1).Do(t, "CONFIG", "SET", "rdbcompression", "no") // a compressed DUMP would fit
+	c.master(1).Do(t, "CONFIG", "SET", "rdbcompression", "no") // a compressed DUMP payload would stay below the size limit
 	for _, key := range []string{"long:a", "long:b"} {
 		c.master(1).Do(t, "SETRANGE", key, "2000000", "x")
 	}
@@ -127,8 +127,8 @@ func TestPlanMeasuresTheSlots(t *testing.T) {
 	}
 }
 
-// TestTargetPositionIsRecorded checks the position that failover needs to reject a replica that was down during the migration
-// (SAFETY M5).
+// TestTargetPositionIsRecorded checks that the target's replication position is recorded, so that a failover can reject a replica
+// that was down during the migration (SAFETY M5).
 func TestTargetPositionIsRecorded(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2, replicas: 1})

@@ -84,8 +84,8 @@ func (r *run) takeOver(ctx context.Context, s *topology.State, group int) error 
 	return err
 }
 
-// confirm returns nil if this node is still the leader. Connections opened before the call may then write, because any later leader
-// kills them before using the server.
+// confirm returns nil if this node is still the leader. It is then safe to write on connections opened before the call, because any
+// later leader kills them before using the server.
 func (r *run) confirm(ctx context.Context) error {
 	if err := r.c.store.Confirm(ctx); err != nil {
 		return fmt.Errorf("%w: %w", tasks.ErrStale, err)

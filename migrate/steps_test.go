@@ -102,8 +102,8 @@ func TestUnreachableNodesAreDisconnected(t *testing.T) {
 	must(t, other, "PING")
 }
 
-// TestUnacknowledgedCutoverResumesRequests checks that a node that does not acknowledge a cutover pauses other nodes' clients only
-// briefly. They use the source until it does (SAFETY L5).
+// TestUnacknowledgedCutoverResumesRequests checks that other nodes' clients are paused only briefly if one node does not
+// acknowledge a cutover. They keep using the source in the meantime (SAFETY L5).
 func TestUnacknowledgedCutoverResumesRequests(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
@@ -190,7 +190,7 @@ func TestPreflightDetectsFaults(t *testing.T) {
 			must(t, c.master(2).Client(t), "CONFIG", "SET", "maxmemory", "1mb")
 		}},
 		{"CLIENT KILL is not allowed", "clients", ResultFail, func(t *testing.T, c *cluster) {
-			resptest.Needs(t, 7, 0) // subcommand ACLs
+			resptest.Needs(t, 7, 0) // for ACL rules on subcommands
 			must(t, c.master(2).Client(t), "ACL", "SETUSER", "default", "-client|kill")
 		}},
 		{"PSYNC is not allowed", "stream", ResultWarn, func(t *testing.T, c *cluster) {

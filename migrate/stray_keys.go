@@ -33,14 +33,14 @@ func findLeftovers(ctx context.Context, c *pipeline.Conn, match mover.Match) (fo
 	return found, err
 }
 
-// asError returns the error that reports the leftovers. about is a prefix for the count.
+// asError returns an error that describes the stray keys. The about argument is printed before their count.
 func (f leftovers) asError(about string) error {
 	return fmt.Errorf("%w: %s%d, such as %s; recover them with CODIS.FSCK REPAIR RESCUE while no job runs, or delete them by migrating with CONSENT",
 		errLeftovers, about, f.count, f.example)
 }
 
-// unfollowedBatchKeys is the approximate number of keys that can be copied during a pause. It limits a batch if the source denies
-// access to its stream.
+// unfollowedBatchKeys is the approximate number of keys that can be copied during a pause. It limits the batch size if the source
+// denies access to its replication stream.
 const unfollowedBatchKeys = 5000
 
 // prepare runs the preflight checks for a batch and chooses its slots. Once per job and target, it also checks for stray keys and
@@ -87,7 +87,8 @@ func (r *run) clearTarget(ctx context.Context, s *topology.State, t *task, pendi
 	if again && since == s.Groups[t.to].Promoted {
 		return nil
 	}
-	// A repair deletes misplaced keys. After this barrier, every node knows of the job, so no repair can delete its copies.
+	// A repair deletes misplaced keys. After this barrier, every node knows of the job, so no repair can mistake the job's copies
+	// for such keys.
 	if _, err := r.c.barrier(ctx, s); err != nil {
 		return err
 	}

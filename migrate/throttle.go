@@ -17,7 +17,7 @@ type limiter struct {
 
 // rateQueue admits units in arrival order, at a rate that may change while they wait.
 type rateQueue struct {
-	// arrived counts all units so far. admitted counts the units that the rate has allowed as of the time at.
+	// arrived is the total number of units enqueued. admitted is how many of them the rate limit had allowed at the last update.
 	arrived, admitted float64
 	at                time.Time
 }
@@ -77,7 +77,8 @@ func (t *rateQueue) join(n int64) (before float64) {
 	return before
 }
 
-// left returns the remaining wait for units that arrived after before others. rate is in units per second; 0 means no limit.
+// left returns the remaining wait for a request; before is the number of units queued ahead of it. rate is in units per second; 0
+// means no limit.
 func (t *rateQueue) left(before float64, rate int64, now time.Time) time.Duration {
 	if rate <= 0 {
 		t.admitted, t.at = t.arrived, now

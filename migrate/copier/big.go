@@ -16,7 +16,7 @@ import (
 var bigLimits = fence.Limits{Bytes: 64 << 20, Elements: 100_000}
 
 const (
-	// maxTracked bounds the big keys that keep their Mover between writes. Each reads the replication stream.
+	// maxTracked is the maximum number of big keys whose Mover stays open between writes. Each Mover reads the replication stream.
 	maxTracked = 8
 	// finishLimit is the time that a Mover may take to copy the last changes to its key.
 	finishLimit = time.Second
@@ -25,7 +25,7 @@ const (
 // bigKeys caches one Mover per big key, which copies it directly from the master that holds it.
 type bigKeys struct {
 	limits fence.Limits
-	// found holds the big keys of the current pass. tracked changes only between passes.
+	// found holds the big keys of the current pass. The tracked map changes only between passes.
 	found   catchup.Set
 	tracked map[dbKey]trackedKey
 }

@@ -53,13 +53,13 @@ type Copier struct {
 	fences []*writefence.Fence
 	// fenced is set once all writes from before the fence have been recorded. leak describes any later write.
 	fenced atomic.Bool
-	leak   atomic.Value // string
+	leak   atomic.Value // holds a string
 
 	verifying      atomic.Bool
 	scanned, total atomic.Int64
 	inFlight       atomic.Int64 // number of keys in the current round
 	inStep         atomic.Bool
-	waits          atomic.Value // string
+	waits          atomic.Value // holds a string
 }
 
 // Progress is a snapshot of a Copier's progress.
@@ -307,7 +307,7 @@ func (c *Copier) missedWrites() error {
 // copy copies the keys that list emits, leaving the big ones until last.
 func (c *Copier) copy(ctx context.Context, list keySource) error {
 	if err := c.pass(ctx, list, func(ctx context.Context, w *worker, p page) error {
-		var tracked [][]byte // only their Movers may write them
+		var tracked [][]byte // big keys, which only their own Mover may write
 		p.keys = slices.DeleteFunc(slices.Clone(p.keys), func(key []byte) bool {
 			_, ok := c.big.tracked[dbKey{p.db, string(key)}]
 			if ok {

@@ -28,11 +28,11 @@ type Place struct {
 
 	entry   redis.Target
 	servers redis.Target // credentials and TLS settings for the masters; Addr is unused
-	// proxied is true if the entry is a Codis node, which may serve reads from lagging replicas.
+	// proxied is true if the entry address is a Codis node, which may serve reads from lagging replicas.
 	proxied bool
 	// runIDs holds the run ID that a Codis cluster has recorded for each server.
 	runIDs map[string]string
-	// old is the version of a server that is too old to have a replication ID, so that its stream cannot be read.
+	// old is set to the server's version if it is too old to have a replication ID, in which case its stream cannot be read.
 	old string
 	// slots maps the slots of a Redis Cluster to their masters. It is nil if the entry accepts all keys.
 	slots *[door.ClusterSlots]string
@@ -174,7 +174,7 @@ func (p *Place) master(addr string) redis.Target {
 	return t
 }
 
-// at returns the Target for the entry or one of the masters.
+// at returns the Target for the entry address or one of the masters.
 func (p *Place) at(addr string) redis.Target {
 	if addr == p.entry.Addr {
 		return p.entry

@@ -112,7 +112,8 @@ func (c *Copier) drain(ctx context.Context) (err error) {
 	})
 }
 
-// reachFenced is like reach, but fails if a client has written to the source since the first call.
+// reachFenced waits until all of the source's writes have been recorded. It fails if a client has written to the source since the
+// first call.
 func (c *Copier) reachFenced(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, drainLimit)
 	defer cancel()
@@ -136,7 +137,7 @@ func (c *Copier) written(w stream.Write) {
 		return
 	}
 	switch w.Command {
-	case "del", "unlink", "hdel", "pfcount": // a fenced master still expires data and caches cardinalities
+	case "del", "unlink", "hdel", "pfcount": // a fenced master still replicates expirations and PFCOUNT cache updates
 	default:
 		c.leak.Store(strings.ToUpper(w.Command) + " " + quoteKey(w.Key))
 	}

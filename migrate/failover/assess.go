@@ -49,14 +49,14 @@ func Assess(ctx context.Context, s *topology.State, group int, step Step, seen m
 		g = withServer(g, step.Addr)
 	}
 	v := survey{s: s, g: g, seen: seen}
-	v.inspect(ctx, g.Master) // before the replicas, so that they can reach its offset
+	v.inspect(ctx, g.Master) // inspect the master first, so that the replicas can reach its sampled offset
 	var others []string
 	for _, server := range g.Servers {
 		if server.Addr != g.Master && (server.Addr == step.Addr || step.Replicas > 0 || step.Action == safety.Promote) {
 			others = append(others, server.Addr)
 		}
 	}
-	for end := time.Now().Add(assessTimeout); ; time.Sleep(20 * time.Millisecond) { // servers send no notification
+	for end := time.Now().Add(assessTimeout); ; time.Sleep(20 * time.Millisecond) { // poll, because Redis sends no notification
 		v.inspect(ctx, others...)
 		if step.Optional {
 			v.readFormats(ctx)
@@ -67,7 +67,7 @@ func Assess(ctx context.Context, s *topology.State, group int, step Step, seen m
 	}
 }
 
-// withServer returns g with addr added if it is missing, as it is when it replaces the master.
+// withServer returns g with addr added if it is not a member yet, as when a new server replaces the master.
 func withServer(g topology.Group, addr string) topology.Group {
 	if indexOf(g, addr) < 0 {
 		g.Servers = append(slices.Clip(g.Servers), topology.Server{Addr: addr})
@@ -75,7 +75,7 @@ func withServer(g topology.Group, addr string) topology.Group {
 	return g
 }
 
-// Describe returns one line for each copy of an assessed promotion, and one for its loss.
+// Describe formats the assessment of a promotion: one line per copy of the data, and one for the expected loss.
 func Describe(a Assessment, step Step) (lines []string) {
 	for _, c := range a.Copies {
 		lines = append(lines, c.String())
@@ -110,10 +110,10 @@ type survey struct {
 	s    *topology.State
 	g    topology.Group
 	seen map[string]probe.Health
-	// copies has the inspected servers, and formats their RDB versions, by address.
+	// copies and formats hold the inspected servers and their RDB versions, by address.
 	copies  map[string]dataCopy
 	formats map[string]int
-	// measured is the loss of a former master that has not been committed yet, or nil.
+	// measured is a former master's write loss that was measured but not yet committed to the state, or nil.
 	measured *topology.ForkMeasured
 }
 

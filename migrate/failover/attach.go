@@ -197,8 +197,8 @@ if redis.call('GET',KEYS[1])~=ARGV[1] then return 0 end
 redis.call('SET',KEYS[1],ARGV[2])
 return 1`
 
-// Forget is the input of ForgetPromotion. Was is the epoch that another cluster left in the master's group key, and Epoch is the
-// group's epoch in this cluster.
+// Forget is the input of ForgetPromotion. The Was field is the epoch that another cluster left in the master's group key, and Epoch
+// is the group's epoch in this cluster.
 type Forget struct {
 	Master     redis.Target
 	Was, Epoch uint64

@@ -51,7 +51,8 @@ type criteria struct {
 	lastOffset int64
 	// caps are the known capabilities of the servers, by address.
 	caps map[string]redis.Capabilities
-	// origin is the stream that the master replicated before its promotion. It is nil if the promotion is older than maxLinkDown.
+	// origin is the stream that the master replicated before its promotion. It is nil if that promotion was more than maxLinkDown
+	// ago.
 	origin *topology.Origin
 	// durability is the durability-replicas setting: the number of replicas that have each acknowledged write.
 	durability int
@@ -67,7 +68,7 @@ type criteria struct {
 	midSync bool
 }
 
-// pingPeriod is the default repl-ping-replica-period, for which the link to a healthy master may be idle.
+// pingPeriod is the default repl-ping-replica-period. The link to a healthy master may be idle for this long.
 const pingPeriod = 10 * time.Second
 
 // checkEligible returns an error if the server must not be promoted (SAFETY F2).
@@ -158,9 +159,9 @@ func (m member) describeLag(r criteria) string {
 	return fmt.Sprintf("its replication offset is %d, and the master had reached %d", m.commonOffset(r), r.lastOffset)
 }
 
-// sharesStream reports whether all of the server's data belongs to the replication stream replID. Either that is its current ID, or
-// it is its previous ID and the server has accepted no writes since. A server that was promoted and then written to has diverged,
-// however high its offset.
+// sharesStream reports whether all of the server's data belongs to the replication stream replID. That holds if replID is the
+// server's current ID, or its previous ID with no writes accepted since. A server that was promoted and then written to has
+// diverged, however high its offset.
 func (m member) sharesStream(replID string) bool {
 	if replID == "" {
 		return false
@@ -171,8 +172,8 @@ func (m member) sharesStream(replID string) bool {
 	return m.ReplID2 == replID && m.Offset <= m.Offset2+slack
 }
 
-// atOrigin reports whether the server has everything that the master had at its promotion, but has not replicated from it since. It
-// must not have more, either: the failover lost those acknowledged writes, and they must not reappear.
+// atOrigin reports whether the server has exactly the data that the master had when it was promoted, and has not replicated from
+// the master since. A server with more data does not qualify, because writes that the failover lost must not reappear.
 func (m member) atOrigin(r criteria) bool {
 	o := r.origin
 	if o == nil || m.sharesStream(r.replID) || !m.sharesStream(o.ReplID) {
@@ -182,7 +183,7 @@ func (m member) atOrigin(r criteria) bool {
 	return at >= o.Offset && (o.Quiet || at <= o.Offset+slack)
 }
 
-// transientError is a reason against a promotion that may soon pass, for example while replicas reconnect after a switchover.
+// transientError is a temporary obstacle to a promotion, such as replicas that are reconnecting after a switchover.
 type transientError string
 
 func (why transientError) Error() string { return string(why) }
@@ -206,8 +207,8 @@ func (m member) better(n member, r criteria) bool {
 	return m.addr < n.addr
 }
 
-// commonOffset returns how much of the master's stream the server has. Offsets continue across a promotion, so those of the origin
-// stream are comparable.
+// commonOffset returns the offset up to which the server has the master's stream. Offsets continue across a promotion, so those of
+// the previous master's stream are comparable.
 func (m member) commonOffset(r criteria) int64 {
 	if m.atOrigin(r) {
 		return r.origin.Offset
@@ -269,7 +270,7 @@ func (c choice) durabilityRisk(g topology.Group, members []member, r criteria) s
 		case m.addr == g.Master:
 		case m.err != nil || m.loading || m.fromDisk(r) && !m.sharesStream(r.replID):
 			unreachable++
-		case m.diverged(r): // its acknowledgements do not count
+		case m.diverged(r): // a diverged replica's acknowledgements do not count
 		case m.sharesStream(r.replID) && m.commonOffset(r) > c.commonOffset(r):
 			return fmt.Sprintf("%s has writes that %s lacks, and durability-replicas guarantees them", m.addr, c.addr)
 		case c.atOrigin(r) && !m.sharesStream(r.replID) && (!m.atOrigin(r) || m.restarted(r)):

@@ -63,7 +63,8 @@ func TestChooseCandidate(t *testing.T) {
 	force.force = true
 	durable, durable2 := strict, strict
 	durable.durability, durable2.durability = 1, 2
-	// The master was just promoted at offset 100 of h0, by a switchover (quiet) or a failover (failed).
+	// The master was just promoted at offset 100 of replication ID h0. The quiet criteria model a switchover, and the failed
+	// criteria a failover.
 	quiet := strict
 	quiet.origin, quiet.runIDs, quiet.lastOffset = &topology.Origin{ReplID: "h0", Offset: 100, Quiet: true}, map[string]string{"a": ""}, 300
 	failed, quietDurable := quiet, quiet
@@ -140,7 +141,7 @@ func TestChooseCandidate(t *testing.T) {
 	}
 }
 
-// TestMutantIgnoresReplicationID checks that without the replication ID rule, a diverged former master would be promoted.
+// TestMutantIgnoresReplicationID checks that a diverged former master would be promoted if replication IDs were not compared.
 func TestMutantIgnoresReplicationID(t *testing.T) {
 	t.Parallel()
 	diverged := replica("diverged", 9000, func(m *member) { m.Role, m.ReplID, m.ReplID2, m.Offset2 = redis.RoleMaster, "h2", "h1", 10 })

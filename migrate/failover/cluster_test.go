@@ -65,7 +65,7 @@ func (m *memory) history() string {
 	return out.String()
 }
 
-// cluster is one group of real servers, with first as its initial master, and a controller that is the only voter.
+// cluster is one group of real servers and a controller that is the only voter. The first field is the initial master.
 type cluster struct {
 	*memory
 	tb      testing.TB
@@ -79,7 +79,7 @@ type cluster struct {
 
 type clusterSpec struct {
 	replicas int
-	// args are passed to all servers, and each to the server with that index.
+	// args are passed to all servers. The each field holds additional arguments by server index.
 	args []string
 	each map[int][]string
 	auth *topology.Credentials
@@ -88,8 +88,8 @@ type clusterSpec struct {
 	config   func(*Config)
 	// asleep leaves the controller stopped until wake is called.
 	asleep bool
-	// hold makes a proxy delay the first request to the first replica that contains this string. "KEPT" occurs in the promotion
-	// script.
+	// hold, if set, puts a proxy in front of the first replica, which delays the first request containing this string. Use "KEPT"
+	// to match the promotion script.
 	hold string
 }
 

@@ -31,7 +31,7 @@ func TestPromotionEvictsNoKeys(t *testing.T) {
 	small := c.others()[0]
 	c.fill()
 	c.waitAlarm("replica-differs")
-	if _, err := c.first.Client(t).Do(t.Context(), "SUBSCRIBE", redis.AskSentinels[2]); err != nil { // as a Sentinel does
+	if _, err := c.first.Client(t).Do(t.Context(), "SUBSCRIBE", redis.AskSentinels[2]); err != nil { // subscribe as a Sentinel would
 		t.Fatal(err)
 	}
 	c.waitAlarm("sentinel")

@@ -36,7 +36,7 @@ type Config struct {
 	Poll func() probe.Poll
 	// Accounts returns the nodes' write counts for former masters, by node ID. It may be nil, and must not block.
 	Accounts func() map[string]Accounts
-	// Keep stores a copy of a server's data and returns its location. It may take long. If it is nil, no copies are kept.
+	// Keep stores a copy of a server's data and returns its location. It may be slow. If Keep is nil, no copies are stored.
 	Keep func(context.Context, Overwrite) (location string, err error)
 	// Name is this node's ID.
 	Name string
@@ -90,7 +90,7 @@ type Controller struct {
 
 	mu     sync.Mutex          // guards the fields below
 	groups map[int]*reconciler // nil unless this node is the leader
-	begun  chan struct{}       // closed while groups is set
+	begun  chan struct{}       // closed while groups is non-nil
 
 	reports atomic.Pointer[reports]
 }
@@ -202,7 +202,7 @@ func (c *Controller) Alarms() (alarms []Alarm) {
 	return alarms
 }
 
-// Held reports whether a server is kept from replicating until an operator acts.
+// Held reports whether a server is blocked from replicating until an operator acts.
 func (c *Controller) Held(addr string) bool {
 	return slices.ContainsFunc(c.Alarms(), func(a Alarm) bool {
 		return a.Server == addr && slices.Contains([]string{"foreign-data", "resync-blocked", "replica-incompatible"}, a.Code)

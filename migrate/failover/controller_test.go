@@ -17,7 +17,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// quickly declares a master down after half a second.
+// quickly holds settings that declare a master down after half a second.
 var quickly = []string{"down-after", "500ms", "busy-after", "500ms"}
 
 // TestFailoverOfAKilledMaster checks that the replica with the highest offset is promoted, that the other servers replicate from

@@ -97,7 +97,8 @@ type decision struct {
 	alarms   []Alarm
 }
 
-// add plans an action. The input of a role change is the server's process, so that a restart or promotion cancels any delay.
+// add plans an action. A role change is tied to the server's run ID and promotion epoch, so that a restart or promotion resets its
+// retry delay.
 func (d *decision) add(a action) {
 	if a.epoch = d.g.Epoch; a.key().step == stepFollow {
 		a.input = process{runID: d.o.seen[a.addr].RunID, promoted: d.g.Promoted}

@@ -85,7 +85,8 @@ func TestGroupKeyIsRestoredAfterFlush(t *testing.T) {
 	resptest.WaitFor(t, "the key", func() bool { return to.Do(t, "GET", fence.GroupKey) == want })
 }
 
-// TestNextLeaderResumesPromotion starts a controller before and after the candidate has applied a recorded promotion.
+// TestNextLeaderResumesPromotion checks that a new controller completes a recorded promotion, whether or not the candidate has
+// already applied it.
 func TestNextLeaderResumesPromotion(t *testing.T) {
 	t.Parallel()
 	for _, promoted := range []bool{false, true} {

@@ -29,9 +29,9 @@ func (d *decision) diverged() {
 	}
 }
 
-// lacksKeys reports whether a replica has fewer keys than its master at the same offset. A replica does not expire keys
-// itself, so this shows a divergence even after a restart has reset its error counter. Hashes with expiring fields are
-// exempt: the master keeps one whose last field has expired until it reclaims it, while the replica may have deleted it.
+// lacksKeys reports whether a replica has fewer keys than its master at the same offset. A replica does not expire keys itself, so
+// this reveals a divergence even after a restart has reset its error counter. Hashes with field TTLs are exempt: the master may
+// still count a hash whose last field has expired, while the replica has deleted it.
 func lacksKeys(replica, master redis.Facts) bool {
 	return sameOffset(replica, master) && replica.TotalKeys() < master.TotalKeys()-master.VolatileHashes
 }
@@ -53,7 +53,8 @@ func (m *heartbeatWriter) suspectsDeficit() bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(m.deficits)), func(d deficit) bool { return d.samples > 0 })
 }
 
-// compareKeyCounts records the replicas that keep lacking keys. infos has the INFO of the group's servers, by address.
+// compareKeyCounts records the replicas that repeatedly have fewer keys than their master. infos holds each server's INFO, by
+// address.
 func (r *reconciler) compareKeyCounts(ctx context.Context, m *heartbeatWriter, g topology.Group, infos map[string]resp.Info) {
 	master := redis.ParseFacts(g.Master, infos[g.Master])
 	for addr, info := range infos {
@@ -97,15 +98,15 @@ func (last repair) next(runID string, now time.Time) (next repair, due bool) {
 	return repair{runID: runID, at: now, delay: min(max(2*last.delay, minRepairDelay), maxRepairDelay), running: true}, now.Sub(last.at) >= last.delay
 }
 
-// repair resynchronizes a connected, diverged replica once its error and eviction counters are zero. A replica that may be
-// unable to load the master's snapshot keeps the data that it has.
+// repair resynchronizes a connected, diverged replica once its error and eviction counters are zero. It skips a replica that may be
+// unable to load the master's snapshot.
 func (d *decision) repair(h probe.Health) {
 	if d.g.HasDiverged(h.Addr) && h.Rejected+h.Evicted == 0 && h.Version != "" && !h.OlderThan(d.master.Capabilities) {
 		d.add(action{step: stepRepair, addr: h.Addr})
 	}
 }
 
-// resync forces a full resynchronization, and clears the record when it has finished.
+// resync forces a full resynchronization, and then clears the replica's diverged status.
 func (r *reconciler) resync(ctx context.Context, a action) error {
 	step, cancel := context.WithTimeout(ctx, 2*r.c.cfg.StepTimeout)
 	defer cancel()

@@ -25,7 +25,7 @@ type evidence struct {
 	rule criteria
 	// copies is parallel to g.Servers.
 	copies []dataCopy
-	// written is this leader's last heartbeat that followed writes. Its Epoch is 0 if there is none.
+	// written is the last heartbeat that this leader wrote after client writes. Its Epoch is 0 if there is none.
 	written position.Heartbeat
 }
 
@@ -38,7 +38,8 @@ type dataCopy struct {
 	loaded int64
 	// identicalTo is the master's address if their contents were compared and found equal.
 	identicalTo string
-	// label names the group of its data; empty if it has none. foreign is nil if the data belongs to this group.
+	// label names the group that the server's data belongs to; it is empty for unlabelled data. foreign is nil if the data belongs
+	// to this group.
 	label   string
 	foreign *safety.Foreign
 	// received is the epoch of the last cutover that the label records.
@@ -93,7 +94,8 @@ func (r *reconciler) gather(ctx context.Context, s *topology.State, g topology.G
 	return e
 }
 
-// inspectCopy queries one server. A server with foreign data counts as unreachable, since the group's own may still return.
+// inspectCopy queries one server. A server with foreign data counts as unreachable, because the process with the group's data may
+// still return.
 func inspectCopy(ctx context.Context, s *topology.State, g topology.Group, addr string) dataCopy {
 	t := redis.TargetFor(s, g.ID, addr)
 	c, err := redis.Dial(ctx, t)
@@ -112,7 +114,7 @@ func inspectCopy(ctx context.Context, s *topology.State, g topology.Group, addr 
 	if err != nil && (!errors.As(err, &se) || replies[0].Err() != nil || se.Code != "LOADING" && se.Code != "NOPERM") {
 		return dataCopy{member: member{addr: t.Addr, err: redis.Explain(t.Addr, err)}}
 	}
-	promoted, _ := redis.ReadEpoch(replies[1]) // an unreadable key is no evidence
+	promoted, _ := redis.ReadEpoch(replies[1]) // an unreadable key is treated as missing
 	info, stored := resp.ParseInfo(replies[0].Text()), ""
 	if replies[2].Err() == nil {
 		stored = replies[2].Text()
@@ -148,7 +150,7 @@ func newCopy(s *topology.State, g topology.Group, f redis.Facts, info resp.Info,
 	at := position.Copy{Addr: nameOf(s, f.Addr), Promoted: keys.promoted, Heartbeat: position.ParseHeartbeat(keys.heartbeat)}
 	if h := at.Heartbeat; h != nil {
 		h.Origin = topology.NormalizeLabel(h.Origin)
-		if _, older := h.AOFs[f.Addr]; older { // format 6 used addresses
+		if _, older := h.AOFs[f.Addr]; older { // state format 6 named servers by address
 			at.Addr = f.Addr
 		}
 	}
@@ -159,9 +161,9 @@ func newCopy(s *topology.State, g topology.Group, f redis.Facts, info resp.Info,
 	removed := int64(0)
 	if restarted {
 		removed = info.Int("expired_keys") + info.Int("evicted_keys")
-		at.Expired = removed + info.Int("expired_subkeys") + info.Int("expired_fields") // the names in Redis and Valkey
+		at.Expired = removed + info.Int("expired_subkeys") + info.Int("expired_fields") // Redis and Valkey use different field names
 		if at.AOF != nil && !f.AtLeast(7, 0) {
-			at.AOF.Base = 0 // these versions report the whole file as its base after loading it
+			at.AOF.Base = 0 // before Redis 7, the base size after a restart is the size of the whole file
 		}
 	}
 	switch {
@@ -171,7 +173,7 @@ func newCopy(s *topology.State, g topology.Group, f redis.Facts, info resp.Info,
 	default:
 		at.ReplID, at.Offset = f.ReplID, info.Int("master_repl_offset")
 	}
-	// A higher epoch is that of an abandoned promotion or of another cluster.
+	// An epoch above the group's comes from an abandoned promotion or another cluster.
 	if at.Promoted > g.Promoted || at.ReplID == current {
 		at.Promoted = g.Promoted
 	}

@@ -17,8 +17,9 @@ import (
 const (
 	// followPoll is the interval at which a replica's progress is polled.
 	followPoll = 100 * time.Millisecond
-	// followSteady is how many consecutive polls must report a synchronization that has transferred no bytes yet. A master may take
-	// minutes to save before it sends, but a replica that is being rejected briefly reports the same state many times per second.
+	// followSteady is the number of consecutive polls after which a synchronization counts as started even if no bytes have
+	// arrived. One poll is not enough: a master may save for minutes before it sends, but a rejected replica briefly reports the
+	// same state on every retry.
 	followSteady = 10
 )
 

@@ -11,7 +11,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// Account is a node's count of the writes that a former master acknowledged to it.
+// Account is the number of writes that a former master acknowledged to one node.
 type Account struct {
 	Addr string `json:"addr"`
 	// Acknowledged is the total number of acknowledged writes.
@@ -19,8 +19,8 @@ type Account struct {
 	Marks        []probe.Mark `json:"marks"`
 }
 
-// Accounts is one node's report on former masters. The node had drained up to Epoch beforehand, so the counts for masters that were
-// replaced before that epoch are final.
+// Accounts is one node's report on former masters. The node had finished all requests from before Epoch, so its counts are final
+// for masters replaced before that epoch.
 type Accounts struct {
 	Epoch   uint64    `json:"epoch"`
 	Masters []Account `json:"masters"`
@@ -52,7 +52,8 @@ func (a Accounts) of(f topology.Fork) (Account, bool) {
 	return a.Masters[at], true
 }
 
-// lost returns an upper bound on the node's acknowledged writes that were lost at f, and whether the bound is known.
+// lost returns an upper bound on the node's acknowledged writes that were lost after the divergence point f, and whether the bound
+// is known.
 func (a Accounts) lost(f topology.Fork) (int64, bool) {
 	master, reported := a.of(f)
 	if !reported {
@@ -70,7 +71,7 @@ func (a Accounts) lost(f topology.Fork) (int64, bool) {
 	return int64(master.Acknowledged - safe), true
 }
 
-// boundOf sums the bounds of all nodes, and counts the nodes without one.
+// boundOf sums all nodes' upper bounds on lost writes, and counts the nodes whose bound is unknown.
 func boundOf(nodes map[string]topology.Node, accounts map[string]Accounts, f topology.Fork) topology.Bound {
 	var b topology.Bound
 	for id := range nodes {
@@ -104,8 +105,8 @@ func (d *decision) bound() {
 	}
 }
 
-// awaitsBound reports whether a former master must not be reconfigured before its loss bound is recorded. That is the case if its
-// lost writes can no longer be counted exactly, because reconfiguring it discards the divergence point.
+// awaitsBound reports whether reconfiguring a former master must wait until an upper bound on its lost writes is recorded. It must
+// wait if those writes can no longer be counted exactly, because reconfiguration discards the divergence point.
 func (d *decision) awaitsBound(f *topology.Fork, h probe.Health) bool {
 	return f != nil && f.AtMost == nil && h.ReplID != f.ReplID
 }
@@ -117,7 +118,7 @@ func (t *promoting) fork(ctx context.Context, now redis.Facts) (*topology.Fork, 
 	f.Forced = t.Force && t.s.Format >= topology.IdentityFormat
 	switch t.Kind {
 	case topology.PromotionReplace:
-		if t.To == t.From && t.s.Fleet.Manages(t.g.ID) { // every managed master returns from a restart this way
+		if t.To == t.From && t.s.Fleet.Manages(t.g.ID) { // the normal path after a managed master restarts
 			return nil, fmt.Sprintf("it has restarted with %d keys", t.keys)
 		}
 		if t.To == t.From {
@@ -162,7 +163,7 @@ func (t *promoting) divergencePoint(now redis.Facts) (offset int64, known bool) 
 	case o != nil && now.ReplID == o.ReplID: // the previous master is promoted again
 		return min(now.Offset, o.Offset), true
 	}
-	if t.before.ReplID2 == t.from.ReplID { // it replicated from another promoted server
+	if t.before.ReplID2 == t.from.ReplID { // the candidate replicated from another promoted server
 		return min(t.before.Offset, t.before.Offset2), true
 	}
 	return 0, false

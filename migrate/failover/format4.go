@@ -11,11 +11,11 @@ import (
 	"codis/router/resp"
 )
 
-// databasesUsed is the number of databases in which a format 4 migration created fences.
+// databasesUsed is the number of databases in which a legacy (format 4) migration created fence keys.
 const databasesUsed = 16
 
-// checkFences returns an error if a server lacks a fence or a set of migrated keys of a format 4 batch in progress (SAFETY F6).
-// All replicas had acknowledged those keys, so a replica without them is stale, and requests in flight rely on the fences.
+// checkFences returns an error if a server lacks the fence keys or migrated-key sets of a running legacy (format 4) batch (SAFETY
+// F6). All replicas had acknowledged those keys, so a replica without them is stale, and requests in flight rely on the fences.
 func checkFences(ctx context.Context, c *resp.Client, s *topology.State, group int) error {
 	for id, j := range s.Jobs {
 		for _, b := range j.Batches {

@@ -21,8 +21,8 @@ const functionsTimeout = time.Second
 type Functions struct {
 	// From is the group from which the libraries were read, or 0 if there is no other group.
 	From int
-	// Loaded names the libraries that were missing and have been loaded. Different names those with other code, and Extra those
-	// that group From lacks; neither kind was changed.
+	// Loaded lists the missing libraries that were loaded. Different lists libraries whose code differs, and Extra lists those that
+	// the source group lacks; these are left unchanged.
 	Loaded, Different, Extra []string
 }
 

@@ -36,8 +36,8 @@ const (
 	guardLinkTimeout = 3 * time.Second
 )
 
-// process identifies a server process during one promotion epoch. A promotion requires a new guard password, because it rewrites
-// config files that may then contain the old one.
+// process identifies a server process during one promotion epoch. Each promotion needs a new guard password, because it rewrites
+// config files and so may save the old password to disk.
 type process struct {
 	addr, runID string
 	promoted    uint64
@@ -121,7 +121,7 @@ func (gd guard) outdated(g topology.Group, o view) []probe.Health {
 	return list
 }
 
-// whyNot returns why the guard does not protect a group, or "" if no problem is known.
+// whyNot returns the reason why the restart guard does not protect a group, or "" if no problem is known.
 func (gd guard) whyNot(g topology.Group) string {
 	if gd.refused != nil {
 		return gd.refused.Error()
@@ -158,8 +158,8 @@ func (r *reconciler) keepGuard(ctx context.Context, a action) error {
 	o := view{seen: r.c.cfg.Watcher.Snapshot(), now: time.Now()}
 	on := s.Settings.Bool("restart-guard")
 	renew := on && gd.renew(o.now)
-	// The first round keeps the new password and only drops older ones. Replicas are logging in with it right after a
-	// promotion, and writes under durability-replicas wait for them.
+	// The first round keeps the just-generated password and only drops older ones. Right after a promotion, replicas are still
+	// logging in with it, and writes wait for those replicas if durability-replicas is set.
 	if first := gd.due.IsZero() && gd.written == 0; renew && !first {
 		gd.password, gd.refused = newPassword(), nil
 	}
@@ -188,9 +188,9 @@ func (r *reconciler) keepGuard(ctx context.Context, a action) error {
 	return nil
 }
 
-// closeGuard removes the password from the master while no replica needs it, if a reconnection without the leader's check
-// could wipe a replica: when the master has no persistence and could restart from a rewritten config file, or when a
-// replica may be unable to load the master's data. Established links stay up.
+// closeGuard removes the guard password from the master while no replica needs it, so that none can reconnect without the leader's
+// check. It does so only if a reconnection could wipe a replica: the master has no persistence and could restart from a rewritten
+// config file, or the replica may be unable to load the master's data. Established links stay up.
 func (r *reconciler) closeGuard(ctx context.Context, s *topology.State, g topology.Group, gd guard) error {
 	seen := r.c.cfg.Watcher.Snapshot()
 	master := seen[g.Master]
@@ -336,7 +336,7 @@ func (r *reconciler) allow(ctx context.Context, s *topology.State, g topology.Gr
 func (r *reconciler) giveLogins(ctx context.Context, s *topology.State, g topology.Group, gd *guard, list []probe.Health) {
 	plain := redis.TargetFor(s, g.ID, g.Master).Auth
 	login := gd.login(plain)
-	var mu sync.Mutex // guards all
+	var mu sync.Mutex // guards the all map
 	all := maps.Clone(gd.logins)
 	if all == nil {
 		all = map[string]replicaLogin{}
@@ -362,7 +362,7 @@ func (r *reconciler) giveLogins(ctx context.Context, s *topology.State, g topolo
 }
 
 // giveLogin sets the credentials on one replica without breaking its link. It rewrites the config file only when the user name
-// changes. The saved password soon becomes outdated, but that is enough: a restarted master rejects the user with any password.
+// changes. An outdated password in the file is harmless, because a restarted master rejects that user regardless of the password.
 func giveLogin(ctx context.Context, t redis.Target, login, plain topology.Credentials) (replicaLogin, error) {
 	c, err := redis.Dial(ctx, t)
 	if err != nil {

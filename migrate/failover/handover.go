@@ -9,8 +9,8 @@ import (
 	"codis/router/resp"
 )
 
-// Succession is a handover from a running master outside the cluster, Old, to its replica, Heir. It imports the data of servers
-// that are too old for the cluster or must stay unchanged.
+// Succession describes a handover from a running master outside the cluster (Old) to its replica (Heir). Handovers import the data
+// of servers that are too old for the cluster or must stay unchanged.
 type Succession struct{ Old, Heir redis.Target }
 
 // Standing is the progress of a handover.
@@ -65,7 +65,8 @@ func (s Succession) dial(ctx context.Context) (old, candidate *resp.Client, err 
 	return old, candidate, nil
 }
 
-// inspectHandover queries the old master first: if it has no clients and the candidate has reached that offset, no write is missing.
+// inspectHandover queries both servers, the old master first. If that master has no clients and the candidate has reached its
+// offset, no write is missing.
 func inspectHandover(ctx context.Context, old, candidate *resp.Client) (s Standing, err error) {
 	clients, err := old.Do(ctx, "CLIENT", "LIST")
 	if err != nil {

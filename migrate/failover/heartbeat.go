@@ -17,8 +17,8 @@ import (
 	"codis/router/resp"
 )
 
-// setHeartbeat is a script that replaces the value ARGV[1] with ARGV[2], so that a delayed heartbeat cannot overwrite a
-// later one. See setKey for PERSIST.
+// setHeartbeat is a compare-and-set script that replaces ARGV[1] with ARGV[2], so that a delayed heartbeat cannot overwrite a later
+// one. See setKey for why it starts with PERSIST.
 const setHeartbeat = `redis.call('PERSIST',KEYS[1])
 if (redis.call('GET',KEYS[1]) or '')~=ARGV[1] then return 0 end
 redis.call('SET',KEYS[1],ARGV[2])
@@ -29,13 +29,13 @@ const (
 	sampleTimeout = 500 * time.Millisecond
 	// idleLimit is the maximum interval between two full samples of a group without writes.
 	idleLimit = 5 * time.Second
-	// While an AOF is new or being rewritten, heartbeats follow each other at settleInterval, up to settleTries in a row.
+	// While an AOF is new or being rewritten, up to settleTries heartbeats are written, settleInterval apart.
 	settleInterval = 50 * time.Millisecond
 	settleTries    = 10
 )
 
-// hasHeartbeat reports whether a group needs heartbeats, which order its copies. Nodes older than format 6 would count the
-// heartbeat as a client key.
+// hasHeartbeat reports whether a group needs heartbeats, which show which copy of its data is newest. Nodes that predate state
+// format 6 would count the heartbeat as a client key.
 func hasHeartbeat(s *topology.State, g topology.Group) bool {
 	return len(g.Servers) > 1 && s.Format >= 6
 }
@@ -46,19 +46,20 @@ type heartbeatWriter struct {
 	// last is the last heartbeat, and end the master's offset after it.
 	last position.Heartbeat
 	end  int64
-	// settled is when a full sample last found nothing left to do, and input the membership at that time.
+	// settled is the last time that sampling all servers found nothing to write. input is the group's membership at that time.
 	settled time.Time
 	input   any
-	// labels has the servers that were seen with the group's label, by address. labelOffset is an offset that includes it.
+	// labels holds the servers that were seen with the group's label, by address. labelOffset is a replication offset at or after
+	// the write of the label.
 	labels      map[string]labelSample
 	labelOffset int64
 	// deficits tracks the replicas that lack keys, by address.
 	deficits map[string]deficit
 }
 
-// writeHeartbeat writes the group key and the heartbeat on a group's master. It repeats both, because FLUSHALL and eviction delete
-// them and min-replicas-to-write can reject them. Only the recorded process gets them: on a restarted one they would make old data
-// look current.
+// writeHeartbeat writes the group key and the heartbeat on a group's master. Both are rewritten regularly, because FLUSHALL and
+// eviction delete them and min-replicas-to-write can reject them. Only the recorded process is written to: on a restarted server,
+// these keys would make old data look current.
 func (r *reconciler) writeHeartbeat(ctx context.Context, a action) error {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
@@ -116,7 +117,7 @@ func (r *reconciler) idle(ctx context.Context, a action) bool {
 // writeOnce writes one heartbeat, and reports whether it describes the same AOFs as the previous one.
 func (r *reconciler) writeOnce(ctx context.Context, m *heartbeatWriter, s *topology.State, g topology.Group) (settled bool, err error) {
 	seen := r.c.cfg.Watcher.Snapshot()
-	infos := m.sampleReplicas(ctx, s, g, seen) // first, so that no replica is ahead of the master's sample
+	infos := m.sampleReplicas(ctx, s, g, seen) // sample replicas first, so that none is ahead of the master's sample
 	master, recorded := redis.TargetFor(s, g.ID, g.Master), g.Servers[indexOf(g, g.Master)]
 	replies, err := m.send(ctx, master, []string{"INFO"}, []string{"GET", fence.HeartbeatKey}, commandStats)
 	if err != nil {
@@ -175,7 +176,7 @@ func (r *reconciler) writeOnce(ctx context.Context, m *heartbeatWriter, s *topol
 	}
 	m.last, m.end = h, resp.ParseInfo(replies[1].Text()).Int("master_repl_offset")
 	if !sameFiles {
-		m.end = 0 // the first write to a new file adds a SELECT, so the sizes are sampled once more
+		m.end = 0 // force another sample, because the first write to a new AOF adds a SELECT
 	}
 	return sameFiles && !rewriting, nil
 }
@@ -197,8 +198,8 @@ func newHeartbeat(s *topology.State, g topology.Group, infos map[string]resp.Inf
 	return h, rewriting
 }
 
-// disconnected returns the replicas that are down, if the others account for all of the master's connections. A replica
-// that only this node cannot reach may still be replicating.
+// disconnected returns the replicas that are down, but only if the remaining replicas account for all of the master's replication
+// links. A replica that only this node cannot reach may still be replicating.
 func disconnected(s *topology.State, g topology.Group, seen map[string]probe.Health, master resp.Info) (down []string) {
 	unexplained := len(redis.Followers(master))
 	for _, server := range g.Servers {
@@ -232,7 +233,7 @@ func (m *heartbeatWriter) sampleReplicas(ctx context.Context, s *topology.State,
 	return infos
 }
 
-// send runs commands on a cached connection. Until the connection fails, all calls therefore reach the same process.
+// send runs commands on a cached connection, so all calls reach the same server process until the connection fails.
 func (m *heartbeatWriter) send(ctx context.Context, t redis.Target, cmds ...[]string) (replies []resp.Reply, err error) {
 	c := m.conns[t.Addr]
 	if c == nil {

@@ -13,7 +13,7 @@ import (
 	"codis/router/resp"
 )
 
-// compareLimit bounds the comparison of two servers' contents. Beyond it, the operator decides.
+// compareLimit is the timeout for comparing two servers' contents. After a timeout, the operator must choose a copy.
 const compareLimit = 20 * time.Second
 
 // digestKeys is a script that hashes the values and expiry times of KEYS. DUMP alone would not do: it depends on the
@@ -43,8 +43,8 @@ type comparison struct {
 	identical       bool
 }
 
-// findIdentical marks the copies that cannot be ordered but have the same contents as the master, and reports whether there are
-// any.
+// findIdentical marks the copies whose age relative to the master is unknown but whose contents equal the master's. It reports
+// whether there are any.
 func (r *reconciler) findIdentical(ctx context.Context, e evidence) (found bool) {
 	master := e.master()
 	for i, c := range e.copies {

@@ -20,8 +20,8 @@ import (
 // A group's data carries the group's label in fence.HeartbeatKey (SAFETY F9). The label is checked whenever a server's
 // process is not the recorded one.
 
-// foreignData returns whose data a new process has; nil if it belongs to the group. owners counts a sample of its keys by
-// the groups that own them, and is called only if the label is inconclusive.
+// foreignData identifies the origin of a new process's data, or returns nil if the data belongs to the group. The owners callback
+// counts sampled keys per owning group, and is called only if the label is inconclusive.
 func foreignData(s *topology.State, g topology.Group, c dataCopy, owners func() map[int]int) *safety.Foreign {
 	own := s.Label(g.ID)
 	m, managed := managedAt(s, c.addr)
@@ -51,10 +51,11 @@ func foreignData(s *topology.State, g topology.Group, c dataCopy, owners func() 
 	return unlabelled(s, g.ID, owners(), pending)
 }
 
-// conclusive is the probability below which a sample of keys is not a coincidence.
+// conclusive is the significance level for attributing a sample of keys to a group.
 const conclusive = 1e-6
 
-// unlabelled identifies data by the slots of its keys. FLUSHALL and eviction delete the label until the next heartbeat.
+// unlabelled identifies data without a label by the slots of its keys. After FLUSHALL or an eviction, the label is missing until
+// the next heartbeat.
 func unlabelled(s *topology.State, group int, sample map[int]int, pending bool) *safety.Foreign {
 	for owner, keys := range sample {
 		slots := 0
@@ -131,7 +132,7 @@ type foreignProcess struct {
 	copy  safety.Copy
 }
 
-// identify checks the data of new processes, whatever the state of the group's master.
+// identify checks whether new server processes have the group's data, regardless of the master's state.
 func (d *decision) identify() {
 	for _, server := range d.g.Servers {
 		h := d.o.seen[server.Addr]
@@ -189,7 +190,7 @@ func (r *reconciler) inspectIdentity(ctx context.Context, a action) error {
 // aofDelay is how long a write may take to reach an AOF on disk with appendfsync everysec.
 const aofDelay = 2 * time.Second
 
-// labelSample is a server's persistence when it was first seen with the label.
+// labelSample is a server's persistence state when it was first seen with the group's label.
 type labelSample struct {
 	runID, lastSave string
 	at              time.Time
@@ -225,7 +226,7 @@ func (m *heartbeatWriter) identity(s *topology.State, g topology.Group, infos ma
 	return next
 }
 
-// savedLabel reports whether a server would restart with the label, or else without keys.
+// savedLabel reports whether a server's files on disk either contain the group's label or contain no keys.
 func (m *heartbeatWriter) savedLabel(f redis.Facts, info resp.Info, hasLabel bool) bool {
 	aof := info["aof_enabled"] == "1"
 	switch {
@@ -247,7 +248,7 @@ func (m *heartbeatWriter) savedLabel(f redis.Facts, info resp.Info, hasLabel boo
 	return info["rdb_last_save_time"] != first.lastSave
 }
 
-// awaitsAOF reports whether a server received the label so recently that savedLabel may change its result without any write.
+// awaitsAOF reports whether a server received the label so recently that it may not have reached the AOF on disk yet.
 func (m *heartbeatWriter) awaitsAOF() bool {
 	return m.labelOffset < 0 || slices.ContainsFunc(slices.Collect(maps.Values(m.labels)), func(l labelSample) bool { return time.Since(l.at) < 2*aofDelay })
 }

@@ -135,7 +135,7 @@ func requestBacklog(ctx context.Context, conn net.Conn, replID string, lost offs
 	return err
 }
 
-// errTorn is returned for a stream that ends within a command or a transaction.
+// errTorn is returned for a stream that ends in the middle of a command or transaction.
 var errTorn = errors.New("truncated replication stream")
 
 // eachCommand calls do for each command of a stream. The buffer is reused, so do must not retain args.

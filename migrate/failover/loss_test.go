@@ -111,7 +111,7 @@ func dialTarget(tb testing.TB, t redis.Target) *resp.Client {
 	return c
 }
 
-// TestLostAtServer counts a real server's backlog after a divergence point, with and without a password.
+// TestLostAtServer checks that lost writes are counted from a real server's replication backlog, with and without a password.
 func TestLostAtServer(t *testing.T) {
 	t.Parallel()
 	for _, args := range [][]string{nil, {"--requirepass", "pw", "--masterauth", "pw"}} {
@@ -198,7 +198,7 @@ func TestMigratedKeysAreNotCountedAsLost(t *testing.T) {
 func TestShortBacklogIsNotRequested(t *testing.T) {
 	t.Parallel()
 	master, replica, target := startPair(t, "--repl-backlog-size", "16384")
-	replica.Kill() // otherwise it would cause a full synchronization itself
+	replica.Kill() // the replica would otherwise trigger a full synchronization of its own
 	f := mustInspect(t, target)
 	fork := topology.Fork{Addr: target.Addr, ReplID: f.ReplID, Offset: f.Offset}
 	for range 40 {
@@ -274,7 +274,7 @@ func TestLossCountCoversExternalWriter(t *testing.T) {
 // is demoted.
 func TestSwitchoverCountsExternalWrites(t *testing.T) {
 	t.Parallel()
-	resptest.Needs(t, 6, 2) // CLIENT UNPAUSE
+	resptest.Needs(t, 6, 2) // for CLIENT UNPAUSE
 	c := newCluster(t, clusterSpec{replicas: 1, hold: "KEPT"})
 	promoted := make(chan error, 1)
 	go func() { // exits when the promotion finishes

@@ -15,7 +15,7 @@ import (
 // linkTimeout is how long a replica's link may be down before its master address and credentials are set again.
 const linkTimeout = 10 * time.Second
 
-// eventWindow is how long a completed synchronization or a blocking command remains eligible for a history entry.
+// eventWindow is the maximum age at which a completed synchronization or a blocking command is still recorded in the history.
 const eventWindow = 5 * time.Second
 
 // maintainRoles keeps the servers in their configured roles. It ignores probes that predate the group's current epoch.
@@ -25,7 +25,7 @@ func (d *decision) maintainRoles() {
 		d.guarded() // needs no fresh probe, because the step queries the servers itself
 	}
 	if m.Failures == 0 && (d.g.Promoted != 0 || hasHeartbeat(d.s, d.g) || d.s.Format >= topology.IdentityFormat) {
-		d.add(action{step: stepHeartbeat, addr: d.g.Master, input: d.membership()}) // likewise
+		d.add(action{step: stepHeartbeat, addr: d.g.Master, input: d.membership()}) // also needs no fresh probe
 	}
 	if !m.At.After(d.o.since) || !m.State.Alive() || m.State == probe.StateDenied || m.State == probe.StateBusy || m.State == probe.StateLoading {
 		return
@@ -132,7 +132,7 @@ func forkOf(g topology.Group, addr string) *topology.Fork {
 	return nil
 }
 
-// handleDemotedMaster handles a master that an external client has made a replica. The master is restored if it still has the
+// handleDemotedMaster handles a master that an external client has turned into a replica. Its role is restored if it still has the
 // group's data.
 func (d *decision) handleDemotedMaster() {
 	m := d.master
@@ -178,8 +178,8 @@ func (d *decision) hasGroupData(h probe.Health) bool {
 		})
 }
 
-// offerPromotion adds each replica's key count to an alarm, and the command that promotes the one with the most keys.
-// It offers no replica with foreign data, and no empty one for a master that had keys.
+// offerPromotion extends an alarm with each replica's key count and with the command that promotes the replica with the most keys.
+// It skips replicas with foreign data, and empty replicas if the master had keys.
 func (d *decision) offerPromotion(condition string, a Alarm) Alarm {
 	best := probe.Health{Load: probe.Load{Keys: -1}}
 	for _, other := range membersOf(d.g, d.o.seen) {

@@ -17,7 +17,7 @@ type verdict struct {
 	why          string
 	// absent is the server that the group waits for, if any.
 	absent string
-	// rollback is the evidence that even the winner lacks writes; empty if there is none.
+	// rollback is the evidence that even the newest copy lacks writes; empty if there is none.
 	rollback string
 }
 
@@ -62,7 +62,7 @@ func (e evidence) judge() verdict {
 	if order, _ := compareCopies(master, best); order != position.Older {
 		v.why = fmt.Sprintf("the master has restarted%s, while %s stayed up and in sync", e.keysText(master), best.addr)
 	}
-	if !survived { // otherwise this is an ordinary failover, which accounts for its own loss
+	if !survived { // if a replica stayed up, this is an ordinary failover, which reports its own loss
 		v.rollback = e.rollback(best)
 	}
 	return v
@@ -92,7 +92,7 @@ func (e evidence) outranked(survivor dataCopy) bool {
 	})
 }
 
-// newest returns a readable copy that has the writes of all others. Among equals it prefers the master, then replicas that can be
+// newest returns a readable copy that contains the writes of all other copies. Ties go to the master, then to replicas that can be
 // promoted.
 func (e evidence) newest() (dataCopy, bool) {
 	readable := slices.DeleteFunc(slices.Clone(e.copies), func(c dataCopy) bool { return !c.readable() || e.strayed(c) })
@@ -109,7 +109,7 @@ func (e evidence) newest() (dataCopy, bool) {
 	for _, c := range readable {
 		mayBeNewer := func(other dataCopy) bool {
 			order, proven := compareCopies(c, other)
-			return !order.Covers() && (proven || !other.diverged(e.rule)) // the sizes and counts of a diverged copy are no evidence
+			return !order.Covers() && (proven || !other.diverged(e.rule)) // ignore estimates based on a diverged copy's sizes and key counts
 		}
 		if !slices.ContainsFunc(readable, mayBeNewer) {
 			return c, true
@@ -151,8 +151,9 @@ func (e evidence) eligible(c dataCopy) error {
 
 // absent returns a server that cannot be queried and may have newer data than best; nil if there is none.
 func (e evidence) absent(best dataCopy) *dataCopy {
-	// A replica that was down at the last heartbeat is older. That holds only for a recent heartbeat, and the one in a snapshot may
-	// be old. A promotion in progress has raised the epoch after this check first passed.
+	// A replica that was down at the last heartbeat has older data, provided that the heartbeat is recent; one loaded from a
+	// snapshot may not be. During a promotion the epochs may differ, because the promotion raised the epoch after this check first
+	// passed.
 	h := best.at.Heartbeat
 	recent := h != nil && (h.Epoch == e.g.Epoch || e.g.Promotion != nil) && (best.at.AOF != nil || e.written.Epoch != 0) && e.rollback(best) == ""
 	for _, c := range e.copies {
@@ -173,7 +174,7 @@ func (e evidence) rollback(c dataCopy) string {
 		return fmt.Sprintf("the newest copy, at %s, predates the last migration to this group; CODIS.FSCK REPAIR RESCUE recovers keys that the source still has", c.addr)
 	case e.written.ReplID == e.rule.replID && e.written.Epoch != 0 && c.at.Lacks(e.written):
 		return fmt.Sprintf("the newest copy, at %s, ends before offset %d, which the master had reached", c.addr, e.written.Offset)
-	case h == nil && c.at.AOF.Empty() && 2*c.loaded < had: // the count is seconds old, so a small difference proves nothing
+	case h == nil && c.at.AOF.Empty() && 2*c.loaded < had: // the last known key count is seconds old, so only a large difference is evidence
 		return fmt.Sprintf("the newest copy, at %s, has %d keys where the master had %d", c.addr, c.at.Keys, had)
 	}
 	for _, other := range e.copies {
@@ -198,7 +199,7 @@ func (e evidence) predatesMigration(c dataCopy) bool {
 	}
 }
 
-// hadKeys returns how many keys the recorded master process was last seen with; -1 if this node never saw it.
+// hadKeys returns the last observed key count of the recorded master process, or -1 if this node never probed it.
 func (e evidence) hadKeys() int64 {
 	if run, ok := e.seen[e.g.Master].Run(e.rule.runIDs[e.g.Master]); ok {
 		return run.Keys
@@ -227,7 +228,8 @@ func (e evidence) waitFor(absent dataCopy, code, prefix string) verdict {
 	return v
 }
 
-// alarm describes a verdict without a winner, and offers each copy: first the one that appears to be the newest.
+// alarm returns the alarm for a verdict without a winner. It offers each copy to the operator, starting with the one that appears
+// newest.
 func (e evidence) alarm(v verdict) Alarm {
 	a, condition := Alarm{Code: v.code, Server: e.g.Master, Text: v.why}, ""
 	for _, c := range e.survey().group().Copies {

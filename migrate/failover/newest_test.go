@@ -98,7 +98,7 @@ func newestWins(t *testing.T, c *cluster, scenario string) {
 	loseOlder := disk(t, older)
 	if strings.HasSuffix(scenario, "FLUSHALL") {
 		c.first.Do(t, "FLUSHALL")
-		c.first.Do(t, "SET", fence.HeartbeatKey, position.Label(c.State().Label(1), 0)) // as a node does
+		c.first.Do(t, "SET", fence.HeartbeatKey, position.Label(c.State().Label(1), 0)) // write the label, as a node would
 		c.write(20)
 	}
 	for i := range 5 {
@@ -252,7 +252,8 @@ func TestRoleNotPersisted(t *testing.T) {
 	}
 }
 
-// TestWinnerDoesNotCopyALoser restarts the master as a replica of an older copy, which accepts it during the promotion.
+// TestWinnerDoesNotCopyALoser restarts the master as a replica of a server with older data. That server starts accepting the
+// connection during the promotion, and must not overwrite the newer data.
 func TestWinnerDoesNotCopyALoser(t *testing.T) {
 	t.Parallel()
 	needsSavedOffset(t)
@@ -313,8 +314,8 @@ func TestDeletionsAreNoRollback(t *testing.T) {
 	}
 }
 
-// TestIdenticalCopiesNeedNoOrder checks that equal AOFs without heartbeats, as earlier versions leave them, recover without an
-// operator.
+// TestIdenticalCopiesNeedNoOrder checks that servers with identical AOFs but no heartbeats, as written by earlier versions, recover
+// without an operator.
 func TestIdenticalCopiesNeedNoOrder(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, args: durableArgs, asleep: true})

@@ -18,8 +18,8 @@ type rewrite struct {
 	err error
 }
 
-// unpersisted warns about servers that would restart in an old role, or without the restart guard. Such a server can
-// overwrite the newest copy before any node sees it.
+// unpersisted warns about servers that would restart in an old role, or without the restart guard. Such a restart can overwrite the
+// newest copy of the data before any node notices.
 func (d *decision) unpersisted() {
 	const risk = "after a restart, replication can overwrite newer data with older data"
 	if len(d.g.Servers) < 2 {
@@ -43,8 +43,9 @@ func (d *decision) unpersisted() {
 	}
 }
 
-// persistRoles verifies that each server's role is in its config file: once per process, promotion and leader, and
-// again every CareEvery while it fails. It runs after keepGuard, so that the guard's password does not change meanwhile.
+// persistRoles verifies that each server's role is saved in its config file. It checks again after each restart, promotion or
+// leader change, and retries failures at the CareEvery interval. It runs after keepGuard, so that the guard's password does not
+// change meanwhile.
 func (r *reconciler) persistRoles(ctx context.Context, a action) {
 	g, seen := r.c.store.State().Groups[r.group], r.c.cfg.Watcher.Snapshot()
 	for _, server := range g.Servers {
@@ -77,7 +78,7 @@ func (r *reconciler) rewriteConfig(ctx context.Context, a action, server topolog
 	}
 	g, cmds := s.Groups[r.group], [][]string{{"CONFIG", "REWRITE"}}
 	if gd := r.guardOf(s, g); a.addr == g.Master && gd.installed && !gd.closed {
-		// The password must not reach the file: a restarted process would accept its replicas.
+		// Keep the guard password out of the file, or a restarted master would accept its replicas.
 		cmds = [][]string{{"ACL", "SETUSER", guardUser, "resetpass"}, cmds[0], {"ACL", "SETUSER", guardUser, hashOf(gd.password)}}
 	}
 	replies, err := c.Pipeline(ctx, append(cmds, commandStats)...)

@@ -87,13 +87,13 @@ func (c *Controller) promote(ctx context.Context, p Promote) (Result, error) {
 	kind, reason := topology.PromotionFailover, "requested by an operator, with FORCE"
 	if !p.Force {
 		kind, reason = topology.PromotionSwitchover, cmp.Or(p.Reason, "requested by an operator")
-		if p.Addr != g.Master { // PromotionBegin rejects the master itself, reachable or not
+		if p.Addr != g.Master { // if the candidate is the master itself, PromotionBegin rejects it
 			if err := r.ready(ctx, s, g, p.Addr); err != nil {
 				return Result{}, err
 			}
 		}
 	}
-	if indexOf(g, p.Addr) >= 0 { // PromotionBegin refuses any other address
+	if indexOf(g, p.Addr) >= 0 { // PromotionBegin rejects non-members
 		if err := r.checkPromotion(ctx, s, g, Step{Addr: p.Addr, Force: p.Force}); err != nil {
 			return Result{}, err
 		}
@@ -189,7 +189,7 @@ func (r *reconciler) ready(ctx context.Context, s *topology.State, g topology.Gr
 			return fmt.Errorf("server %s cannot be promoted: %w", addr, unfit)
 		}
 		select {
-		case <-time.After(50 * time.Millisecond): // servers send no notification
+		case <-time.After(50 * time.Millisecond): // poll, because Redis sends no notification
 		case <-ctx.Done():
 			if unfit != nil {
 				return fmt.Errorf("server %s cannot be promoted: %w", addr, unfit)
@@ -264,7 +264,7 @@ func (r *reconciler) begin(ctx context.Context, a action) error {
 		if err := r.checkPromotion(ctx, s, g, Step{Addr: to}); err != nil {
 			return err
 		}
-		// Check the fences before clients are paused for a promotion that cannot succeed.
+		// Check the migration's fence keys now, so that clients are not paused for a promotion that cannot succeed.
 		if err := r.checkFencesAt(ctx, s, g, to); err != nil {
 			return err
 		}

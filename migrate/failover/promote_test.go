@@ -188,8 +188,8 @@ func TestSwappedRolesAfterRestartLoseNothing(t *testing.T) {
 	}
 }
 
-// TestExternalDataIsNotServed checks that a master that has synchronized with an external server is used only after the command in
-// the alarm.
+// TestExternalDataIsNotServed checks that a master that has synchronized with an external server is not used until the operator
+// runs the command suggested by the alarm.
 func TestExternalDataIsNotServed(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{asleep: true}) // so that its data has no label yet

@@ -54,7 +54,7 @@ func (r *reconciler) promotion(ctx context.Context, _ action) error {
 	if err == nil {
 		result = Result{Pause: time.Since(t.began), Note: done.Note, LostBytes: t.lost(done.Fork)}
 		done.PauseMS = result.Pause.Milliseconds()
-		r.remember(t.Epoch, result) // before the commit, which wakes the waiters
+		r.remember(t.Epoch, result) // store the result before the commit wakes the waiters
 		_, err = r.c.propose(ctx, topology.Command{Who: t.Who, Body: done})
 		if err != nil {
 			return fmt.Errorf("%s: complete promotion %d: %w", t.describe(), t.Epoch, err)
@@ -103,13 +103,13 @@ type promoting struct {
 
 	unreachable []string // nodes without a lease
 	candidate   *resp.Client
-	early       *resp.Client // to the old master of a switchover, dialed during the barrier
+	early       *resp.Client // connection to a switchover's old master, dialed during the barrier
 	old         *resp.Client // the same connection, once catchUp has taken it
 	paused      bool
 	applied     bool   // the candidate has applied this promotion
 	before      member // the candidate before its promotion
 	keys        int64  // its key count at that time
-	raised      string // describes a change of its maxmemory, for the note
+	raised      string // describes any change to the candidate's maxmemory, for Result.Note
 }
 
 func (t *promoting) describe() string {
@@ -360,8 +360,8 @@ func (t *promoting) olderReplicas(master redis.Facts) (note string) {
 	return note
 }
 
-// functions copies the other groups' function libraries to a master that may lack them, and returns a note. Clients cannot load
-// functions while the group is paused. A failure is only noted, because the group needs a master regardless.
+// functions copies the other groups' function libraries to a master that may lack them, and returns a message for the operator.
+// Clients cannot load functions while the group is paused. A failure is not fatal, because the group needs a master regardless.
 func (t *promoting) functions(ctx context.Context) string {
 	seen := t.run.c.cfg.Watcher.Snapshot()
 	sources := slices.DeleteFunc(functionSources(t.s, t.g.ID), func(source functionSource) bool { return !seen[source.master.Addr].State.Alive() })
@@ -424,8 +424,8 @@ func (t *promoting) finish(ctx context.Context, diverged bool) {
 	ctx, cancel := context.WithTimeout(ctx, 2*t.run.c.cfg.StepTimeout)
 	defer cancel()
 	if t.Kind == topology.PromotionSwitchover && t.old != nil && !diverged {
-		// Demote the old master immediately: while nothing is added to its stream, a partial resynchronization is enough. If it has
-		// diverged, makeFollow must first count its lost writes, which requires the master role.
+		// Demote the old master immediately: as long as its stream has not grown, a partial resynchronization is enough. A diverged
+		// master is left to makeFollow, which needs the master role to count the lost writes.
 		err := t.run.replicateFrom(ctx, t.old, t.g.ID, t.target(t.To), t.login(ctx), t.Epoch)
 		t.resume()
 		if err != nil {

@@ -89,7 +89,7 @@ func TestRecoveredClusterRestoresItsRoles(t *testing.T) {
 }
 
 // TestDelayedWriteIsDropped delays a node's write until its server has been demoted and promoted again. The write must not run,
-// except in the mutant (SAFETY F3).
+// unless the safeguard is disabled (SAFETY F3).
 func TestDelayedWriteIsDropped(t *testing.T) {
 	t.Parallel()
 	for _, mutant := range []bool{false, true} {
@@ -139,7 +139,7 @@ func TestSwitchoverDialsWhileNodesDrain(t *testing.T) {
 			becomes := func(there func() bool) bool {
 				deadline := time.Now().Add(10 * time.Second)
 				for !there() && time.Now().Before(deadline) {
-					time.Sleep(5 * time.Millisecond) // servers send no notification
+					time.Sleep(5 * time.Millisecond) // poll, because Redis sends no notification
 				}
 				return there()
 			}

@@ -15,7 +15,7 @@ type Prospect struct {
 	// Candidate is the server that would be promoted. If Possible is false, it is a server that an operator could promote, or
 	// empty.
 	Candidate string
-	// Why describes what blocks a failover, or names the candidate.
+	// Why describes what blocks a failover, or names the candidate if nothing does.
 	Why string
 }
 
@@ -40,7 +40,7 @@ func readiness(s *topology.State, g topology.Group, o view) Prospect {
 		return Prospect{Why: best.String()}
 	case !s.Settings.Bool("failover"):
 		return Prospect{Candidate: best.addr, Why: "the failover setting is no"}
-	case g.FailoverAt != 0 && next > 0 && next <= 2*interval: // a longer wait is caused by clock skew
+	case g.FailoverAt != 0 && next > 0 && next <= 2*interval: // a longer wait can only come from clock skew, and is ignored
 		return Prospect{Candidate: best.addr, Why: fmt.Sprintf("the group's last failover was less than %s ago (failover-interval), and the next is allowed in %s", interval, max(time.Second, next.Round(time.Second)))}
 	}
 	return Prospect{Possible: true, Candidate: best.addr, Why: "to " + best.addr}

@@ -47,7 +47,7 @@ type groupState struct {
 	waiting waiting
 	guard   guard
 	saves   saveCount
-	// written is the last heartbeat that followed client writes.
+	// written is the last heartbeat that was written after client writes.
 	written position.Heartbeat
 	// servers is keyed by address.
 	servers map[string]serverState
@@ -97,7 +97,7 @@ func (st *groupState) setServer(addr string, change func(*serverState)) {
 	servers[addr], st.servers = server, servers
 }
 
-// observe starts a new epoch if the group has one, and drops completed rejoins and detached servers.
+// observe records a change of the group's epoch, and drops the state of completed rejoins and detached servers.
 func (st *groupState) observe(g topology.Group, seen map[string]probe.Health, now time.Time) {
 	if st.epoch != g.Epoch {
 		st.epoch, st.since, st.servers = g.Epoch, now, maps.Clone(st.servers)

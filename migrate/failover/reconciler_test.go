@@ -75,8 +75,8 @@ func TestOnlyAffectedGroupsAreWoken(t *testing.T) {
 	}
 }
 
-// TestSynchronizedReplicaTriggersHeartbeat checks that the heartbeat does not wait for its next interval. Until it is written, a
-// restart of both servers leaves their AOFs without an order.
+// TestSynchronizedReplicaTriggersHeartbeat checks that a heartbeat is written as soon as a replica is in sync. Without it, the
+// newer AOF cannot be determined after both servers restart.
 func TestSynchronizedReplicaTriggersHeartbeat(t *testing.T) {
 	s, seen := largeCluster(t)
 	g := s.Groups[1]

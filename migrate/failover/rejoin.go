@@ -37,17 +37,18 @@ type Overwrite struct {
 	Prepare func(context.Context) error
 }
 
-// keepTimeout bounds the transfer of a kept copy.
+// keepTimeout bounds saving a copy of a server's data before it is overwritten.
 const keepTimeout = time.Hour
 
-// rejoin tracks one server process until it replicates from one master process.
+// rejoin tracks a server process until it is replicating from the current master process.
 type rejoin struct {
 	runID  string
 	master process
 	at     time.Time
-	// cleared reports that the server's data has been kept or may be discarded. Until then, the server must not connect.
+	// cleared reports that the server's data has been backed up or may be discarded. Until then, the server must not connect to its
+	// master.
 	cleared bool
-	// kept reports that a copy exists although the server cannot be overwritten yet.
+	// kept reports that the server's data has been backed up, although it cannot be overwritten yet.
 	kept bool
 	// alarm is nil unless an operator must act.
 	alarm *Alarm
@@ -82,10 +83,11 @@ func (r *reconciler) checkResync(ctx context.Context, v *survey, step Step) Asse
 	return v.check(step)
 }
 
-// mayConnect reports whether a disconnected replica may get the credentials for its master. Otherwise makeFollow takes over.
+// mayConnect reports whether a disconnected replica may be given the credentials for its master. If not, makeFollow handles the
+// replica.
 func (r *reconciler) mayConnect(ctx context.Context, s *topology.State, g topology.Group, h probe.Health) bool {
 	if g.Servers[indexOf(g, h.Addr)].RunID == "" && h.MasterAddr == g.Master {
-		return true // CheckAttach has accepted it, and its first synchronization is in progress
+		return true // CheckAttach has accepted the replica, and its first synchronization is in progress
 	}
 	v := &survey{s: s, g: g}
 	verdict := r.checkResync(ctx, v, Step{Action: safety.Resync, Addr: h.Addr})
@@ -121,7 +123,7 @@ func (r *reconciler) admit(ctx context.Context, v *survey, a action, conn *resp.
 		return errors.Join(tasks.ErrStale, verdict.Refusal)
 	case errors.Is(verdict.Refusal, safety.ErrIncompatible):
 		j := rejoin{alarm: incompatibleAlarm(v, verdict, a.addr), kept: r.rejoinOf(g, c).kept}
-		if r.setRejoin(g, c, j); verdict.Keep && !j.kept && r.c.cfg.Keep != nil { // an operator may replace it instead of upgrading it
+		if r.setRejoin(g, c, j); verdict.Keep && !j.kept && r.c.cfg.Keep != nil { // back up its data, because an operator may replace the server rather than upgrade it
 			j.kept = r.keep(ctx, v, a, conn, keepReason(verdict.Lost[0], g.Master)) == nil
 			r.setRejoin(g, c, j)
 		}
@@ -203,7 +205,7 @@ func incompatibleAlarm(v *survey, verdict Assessment, addr string) *Alarm {
 func (r *reconciler) keep(ctx context.Context, v *survey, a action, conn *resp.Client, reason string) error {
 	c := v.copies[a.addr]
 	o := Overwrite{Group: r.group, Server: redis.TargetFor(v.s, r.group, a.addr), Keys: c.at.Keys, Bytes: c.dataset, Reason: reason}
-	resumes := a.step != stepRepair && v.copyOf(v.g.Servers[indexOf(v.g, a.addr)]).Resumes // it would keep appending to its files
+	resumes := a.step != stepRepair && v.copyOf(v.g.Servers[indexOf(v.g, a.addr)]).Resumes // after a partial resync, the server keeps appending to its AOF
 	if m, managed := managedAt(v.s, a.addr); managed && m.RunsWith(c.configFile) && c.at.AOF != nil && c.notDurable == nil && !resumes {
 		o.ManagedID = m.ID
 	}
@@ -212,7 +214,7 @@ func (r *reconciler) keep(ctx context.Context, v *survey, a action, conn *resp.C
 			return nil
 		}
 		// A replica without a link refuses PSYNC. The pause keeps the server from evicting keys as a master.
-		_ = r.pauseWrites(ctx, conn) // it expires, or makeFollow ends it
+		_ = r.pauseWrites(ctx, conn) // the pause expires, or makeFollow lifts it
 		return r.send(ctx, conn, roleChange{epoch: a.epoch, standalone: true, confirm: r.unchanged(a)})
 	}
 	location, err := r.c.cfg.Keep(ctx, o)
@@ -250,7 +252,7 @@ func (r *reconciler) makeFollow(ctx context.Context, a action) error {
 		v.measured = measure(ctx, redis.TargetFor(s, g.ID, a.addr), formerMaster{g.ID, *a.fork, now})
 	}
 	held := r.admit(ctx, v, a, c)
-	// The divergence point stays in the state until the data is kept, so that the next leader knows about it.
+	// The divergence point stays in the state until the data is backed up, so that the next leader knows about it.
 	if v.measured != nil && (held == nil || errors.Is(held, safety.ErrIncompatible)) {
 		if err := r.commitLoss(ctx, *v.measured); err != nil {
 			return err
@@ -273,13 +275,14 @@ func (r *reconciler) makeFollow(ctx context.Context, a action) error {
 	return nil
 }
 
-// awaitsLeader reports whether a server only waits for the leader's permission to replicate. Managed servers always start
-// suspended.
+// awaitsLeader reports whether a server is merely waiting for the leader's permission to replicate. Managed servers always start
+// with replication suspended.
 func (c dataCopy) awaitsLeader(s *topology.State, g topology.Group) bool {
 	return c.MasterAddr == nowhere && s.Fleet.Manages(g.ID)
 }
 
-// follow sends REPLICAOF to the admitted process. It connects again, because keeping a copy can take long.
+// follow sends REPLICAOF to the process that admit has approved. It reconnects first, because the backup may have taken a long
+// time.
 func (r *reconciler) follow(ctx context.Context, s *topology.State, a action, runID string) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*r.c.cfg.StepTimeout)
 	defer cancel()
@@ -293,7 +296,8 @@ func (r *reconciler) follow(ctx context.Context, s *topology.State, a action, ru
 	if now, err := redis.AskRunID(ctx, c); err != nil || now != runID || queryMember(ctx, master).runID != masterProcess(g).runID {
 		return errors.Join(tasks.ErrStale, err)
 	}
-	// The group's epoch is higher than that of every abandoned promotion, which the server may have applied.
+	// The server may have applied an abandoned promotion, so use the group's epoch, which is higher than that of any such
+	// promotion.
 	err = r.replicateFrom(ctx, c, g.ID, master, r.login(ctx, s, g), g.Epoch)
 	if f := (*fenced)(nil); errors.As(err, &f) && a.request != nil && r.isForeignEpoch(ctx, f.stored) {
 		err = r.replicateFrom(ctx, c, g.ID, master, r.login(ctx, s, g), f.stored)
@@ -302,7 +306,7 @@ func (r *reconciler) follow(ctx context.Context, s *topology.State, a action, ru
 			"server %s cannot become a replica of %s: its epoch %d was set by another cluster; to replace its data, run CODIS.GROUP RESYNC %d %s", a.addr, g.Master, f.stored, g.ID, a.addr))
 	}
 	if err == nil {
-		_, _ = c.Do(ctx, "CLIENT", "UNPAUSE") // a pause would delay the replicated writes; it also expires
+		_, _ = c.Do(ctx, "CLIENT", "UNPAUSE") // a pause would delay replicated writes; if this fails, the pause expires anyway
 	}
 	return err
 }
@@ -311,12 +315,12 @@ func (r *reconciler) follow(ctx context.Context, s *topology.State, a action, ru
 type Resync struct {
 	Group int
 	Addr  string
-	// Force overwrites its data even if no copy can be kept, or if the data belongs to another group.
+	// Force overwrites the server's data even if it cannot be backed up or belongs to another group.
 	Force bool
 }
 
-// Resync makes a server a replica although the controller would not overwrite it automatically. It keeps a copy of the
-// server's data first. Only the leader can do this.
+// Resync makes a server a replica even if the controller would not overwrite it automatically. It backs up the server's data first.
+// It must be called on the leader.
 func (c *Controller) Resync(ctx context.Context, p Resync) error {
 	r, s, err := c.leadingWith(ctx, p.Group)
 	if err != nil {

@@ -39,7 +39,7 @@ func (r *reconciler) recoverGroup(ctx context.Context, a action) error {
 	if master.runID == recorded.RunID {
 		return nil // the probe was out of date
 	}
-	if master.readable() && exposed(master.Replication) { // it could synchronize with a former master between the verdict and its promotion
+	if master.readable() && exposed(master.Replication) { // otherwise it could sync from a former master before it is promoted
 		r.suspend(ctx, a)
 		e = r.gather(ctx, s, g)
 	}
@@ -66,7 +66,7 @@ func (r *reconciler) recoverGroup(ctx context.Context, a action) error {
 
 func (r *reconciler) setWaiting(w waiting) { r.update(func(st *groupState) { st.waiting = w }) }
 
-// resume executes a verdict that has a winner.
+// resume brings the group back into service with the verdict's winner as its master.
 func (r *reconciler) resume(ctx context.Context, e evidence, v verdict) error {
 	g, master := e.g, e.master()
 	if err := e.survey().check(Step{Action: safety.Promote, Addr: v.winner}).Refusal; err != nil {
@@ -110,8 +110,8 @@ func (r *reconciler) reportRollback(ctx context.Context, e evidence, text string
 	return err
 }
 
-// nowhere is the master address of a suspended replica. Nothing listens on port 0. Unlike REPLICAOF NO ONE, this keeps
-// the server from expiring and evicting keys.
+// nowhere is the master address given to a suspended replica; nothing listens on port 0. Unlike REPLICAOF NO ONE, this keeps the
+// server from expiring and evicting keys.
 const nowhere = "127.0.0.1:0"
 
 // exposed reports whether a server is trying to connect to a master, which would overwrite its data.
@@ -132,8 +132,8 @@ func (d *decision) protect() {
 	}
 }
 
-// suspend stops a server from replicating, unless the restart guard already does. decision.maintainReplica resumes replication once
-// the group has a master. A failure is only logged, because the next round retries.
+// suspend stops a server from replicating, unless the restart guard already blocks it. Replication is resumed by
+// decision.maintainReplica once the group has a master. A failure is only logged, because the next round retries.
 func (r *reconciler) suspend(ctx context.Context, a action) error {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()

@@ -124,7 +124,8 @@ func TestRestartEmptyFailoverOff(t *testing.T) {
 	}
 }
 
-// TestOriginAge checks that a replica of the previous stream stays eligible only for as long as a link may be down.
+// TestOriginAge checks that a replica of the previous master stays eligible for promotion only until the link-down limit has
+// passed.
 func TestOriginAge(t *testing.T) {
 	t.Parallel()
 	now := time.Now()

@@ -17,7 +17,7 @@ import (
 )
 
 // roleChange is a fenced change of a server's replication role. A server applies it only if its group key holds no higher epoch
-// (SAFETY F3). The key is watched from before it is read until the transaction runs.
+// (SAFETY F3). WATCH protects the key between the read and the transaction.
 type roleChange struct {
 	// epoch is the epoch of the promotion, or of the group's last change.
 	epoch uint64
@@ -27,10 +27,11 @@ type roleChange struct {
 	standalone bool
 	// full forces a full resynchronization.
 	full bool
-	// confirm is called after WATCH and checks that this node is still the leader. A later leader changes the key on the server
-	// that it promotes, which aborts the transaction. It is required whenever data may be overwritten.
+	// confirm is called after WATCH and checks that this node is still the leader. It is required whenever data may be overwritten.
+	// If a later leader then promotes the server, the watched key changes and the transaction aborts.
 	confirm func(context.Context) error
-	// overrule is another cluster's epoch that the promotion may replace, or 0. See promoting.promote.
+	// overrule is an epoch left in the group key by another cluster, which this promotion may overwrite; 0 if there is none. See
+	// promoting.promote.
 	overrule uint64
 	// limit, if not nil, is the maxmemory in bytes to set together with the master role. 0 means no limit.
 	limit *int64
@@ -42,7 +43,7 @@ var errFenced = errors.New("fenced by a later promotion")
 // errUnsent is returned when a role change failed before any modifying command was sent.
 var errUnsent = errors.New("nothing was changed")
 
-// fenced is the errFenced that is returned when the group key holds a higher epoch.
+// fenced is the form of errFenced for a group key that holds a higher epoch.
 type fenced struct {
 	addr          string
 	stored, epoch uint64
@@ -175,9 +176,9 @@ func (o roleChange) outcome(addr string, replies []resp.Reply) error {
 // replicateFrom makes a server a replica of its group's master and persists that role. login holds the credentials for the master.
 func (r *reconciler) replicateFrom(ctx context.Context, c *resp.Client, group int, master redis.Target, login topology.Credentials, epoch uint64) error {
 	if err := setMasterAuth(ctx, c, login); err != nil && login != master.Auth {
-		_ = setMasterAuth(ctx, c, master.Auth) // if CONFIG is forbidden, the config file may have them
+		_ = setMasterAuth(ctx, c, master.Auth) // if CONFIG is forbidden, the credentials may be in the config file
 	}
-	_ = setMasterTLS(ctx, c, master) // likewise
+	_ = setMasterTLS(ctx, c, master) // a failure is not fatal here either
 	confirm := func(ctx context.Context) error {
 		if err := r.c.store.Confirm(ctx); err != nil {
 			return err
@@ -257,13 +258,14 @@ func measure(ctx context.Context, t redis.Target, old formerMaster) *topology.Fo
 }
 
 func (r *reconciler) commitLoss(ctx context.Context, m topology.ForkMeasured) error {
-	if r.c.store.State().Admit(topology.Command{Body: m}) != nil { // older nodes do not support the count
+	if r.c.store.State().Admit(topology.Command{Body: m}) != nil { // older nodes cannot decode the write count
 		m.Note, m.Lost = m.Lost.String()+"; "+m.Note, nil
 	}
 	return r.commit(ctx, m)
 }
 
-// lostBytes returns how many bytes of its replication stream only the former master has, or -1 if unknown, and an explanation.
+// lostBytes returns the number of replication stream bytes that exist only on the former master, or -1 if unknown, and an
+// explanation.
 func (old formerMaster) lostBytes() (int64, string) {
 	f, now := old.fork, old.now
 	least := ""

@@ -97,7 +97,7 @@ func copyAll(to, from net.Conn, inspect func([]byte)) {
 }
 
 // TestDelayedRoleChangeIsFenced delivers a deposed leader's REPLICAOF after the next leader has promoted the server. It must have
-// no effect; the unfenced mutant wipes the master (SAFETY F3).
+// no effect, whereas without fencing it wipes the master (SAFETY F3).
 func TestDelayedRoleChangeIsFenced(t *testing.T) {
 	t.Parallel()
 	for _, mutant := range []bool{false, true} {

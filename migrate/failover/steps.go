@@ -18,7 +18,7 @@ const (
 	stepBegin
 	// stepRecord records a server's run ID, replication ID and version in the state.
 	stepRecord
-	// stepMaster restores the role of a master that an external client has made a replica.
+	// stepMaster restores the role of a master that an external client has turned into a replica.
 	stepMaster
 	// stepFollow makes a server a replica of the master.
 	stepFollow
@@ -40,7 +40,7 @@ const (
 	stepDiverged
 	// stepRepair resynchronizes a diverged replica.
 	stepRepair
-	// stepIdentify checks whose data a new process has.
+	// stepIdentify checks whether a new process has the group's data.
 	stepIdentify
 )
 
@@ -66,7 +66,7 @@ var steps = [...]struct {
 	stepIdentify:  {"identify a server's data", (*reconciler).inspectIdentity},
 }
 
-// rest returns how long a successful step delays the next one with the same key and input.
+// rest returns the delay after a successful step before the same action may run again.
 func (s step) rest(c Config) time.Duration {
 	switch s {
 	case stepMaster, stepFollow:
@@ -88,7 +88,8 @@ type action struct {
 	epoch uint64
 	// addr is the server that the step acts on.
 	addr string
-	// input is compared with that of the previous action with the same key. If it differs, this action is not delayed.
+	// input identifies what the action acts on. If it differs from that of the previous action with the same key, the retry delay
+	// is skipped.
 	input any
 	// reason explains the step in logs and in the history.
 	reason string

@@ -47,24 +47,25 @@ const (
 	// KindFence is the marker that a migration keeps in each target database that receives keys. Every copy transaction also writes
 	// it. Format 4 stored it on the source.
 	KindFence Kind = iota + 1
-	// KindMoved is a format 4 set, stored on the target, that lists the migrated keys of one slot.
+	// KindMoved is a set that lists the migrated keys of one slot. Legacy (format 4) migrations stored it on the target.
 	KindMoved
-	// KindWait is a format 4 key with a TTL.
+	// KindWait is a key with a TTL, written only by legacy (format 4) migrations.
 	KindWait
-	// KindProbe is ProbeKey.
+	// KindProbe is the kind of ProbeKey.
 	KindProbe
-	// KindGroup is GroupKey, which is permanent.
+	// KindGroup is the kind of GroupKey, which is permanent.
 	KindGroup
-	// KindCopy, KindCopies and KindWanted are format 4 keys with a TTL, used to copy large keys.
+	// KindCopy, KindCopies and KindWanted are keys with a TTL that legacy (format 4) migrations used to copy large keys.
 	KindCopy
 	KindCopies
 	KindWanted
-	// KindTicket is TicketKey, and KindBrought is a key that starts with BroughtPrefix. Both are deleted when the rescue finishes.
+	// KindTicket is the kind of TicketKey, and KindBrought the kind of keys that start with BroughtPrefix. Both are deleted when
+	// the rescue finishes.
 	KindTicket
 	KindBrought
-	// KindHeartbeat is HeartbeatKey, which is permanent.
+	// KindHeartbeat is the kind of HeartbeatKey, which is permanent.
 	KindHeartbeat
-	// KindClaims is ClaimsKey. Its epoch is the job's ID.
+	// KindClaims is the kind of keys named by ClaimsKey. Their Epoch is the job's ID.
 	KindClaims
 )
 

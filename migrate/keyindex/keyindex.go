@@ -47,12 +47,12 @@ type Index struct {
 	mu               sync.Mutex
 	file             *spool
 	scanned, written [topology.SlotCount]list
-	recent           nameSet // suppresses repeated writes of hot keys
+	recent           nameSet // avoids recording hot keys repeatedly
 	// credit is the remaining space in bytes for the names of written keys. It bounds the file while a job is paused.
 	credit int64
 }
 
-// The names of written keys may take baseCredit plus creditFactor times the space of the scanned ones.
+// The names of written keys may use up to baseCredit bytes, plus creditFactor times the space of the scanned names.
 const (
 	baseCredit   = 512 << 20
 	creditFactor = 4
@@ -154,7 +154,7 @@ func (x *Index) sync(ctx context.Context) (resp.Info, error) {
 // Keys lists the keys of some slots, over a connection to the source.
 func (x *Index) Keys(slots *Slots) mover.Lister { return x.lister(slots, (*listing).all) }
 
-// Copies lists, on another server, the keys that Keys has listed or that were written on the source.
+// Copies returns a Lister for use on another server. It yields the keys that were listed by Index.Keys or written on the source.
 func (x *Index) Copies(slots *Slots) mover.Lister { return x.lister(slots, (*listing).recorded) }
 
 func (x *Index) lister(slots *Slots, walk func(*listing, context.Context) error) mover.Lister {

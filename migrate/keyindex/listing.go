@@ -91,7 +91,7 @@ func (l *listing) recorded(ctx context.Context) error {
 	return l.flush(ctx, 1)
 }
 
-// slot lists the recorded keys of one slot, each once unless the written ones overflow a nameSet.
+// slot lists the recorded keys of one slot. Keys are repeated only if the written names do not fit in one nameSet.
 func (l *listing) slot(ctx context.Context, slot int) error {
 	var written nameSet
 	err := l.x.read(&l.x.written[slot], func(db int, name []byte) (err error) {
@@ -159,7 +159,7 @@ func (l *listing) add(db int, name []byte) {
 	l.size++
 }
 
-// flush visits the collected names if there are at least the given number.
+// flush passes the collected names to the visitor once their number reaches the given minimum.
 func (l *listing) flush(ctx context.Context, least int) error {
 	if l.size < least {
 		return nil

@@ -36,8 +36,8 @@ type Question struct {
 	Databases int
 	// Place classifies a slot. It is called once per key.
 	Place func(slot int) Place
-	// Over reports whether the batch of an epoch has finished and no longer needs its reserved keys. Beyond reports whether an
-	// epoch is higher than the cluster's. If they are nil, reserved keys are not inspected.
+	// Over reports whether the batch with the given epoch has finished and no longer needs its reserved keys. Beyond reports
+	// whether an epoch is higher than the cluster's. If these functions are nil, reserved keys are not inspected.
 	Over, Beyond func(epoch uint64) bool
 }
 

@@ -168,8 +168,8 @@ func TestInspect(t *testing.T) {
 	}
 }
 
-// TestDropOthers checks that another cluster's reserved keys are deleted and its group key is reset, except for epochs that this
-// cluster has reached and for late requests.
+// TestDropOthers checks that another cluster's reserved keys are deleted and its group key is reset. Keys must be kept if this
+// cluster has reached their epoch, or if the request misses its deadline.
 func TestDropOthers(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
@@ -276,7 +276,7 @@ func (s *pausingGuard) Enter() (Permit, error) {
 	return s.guard.Enter()
 }
 
-// TestPermitOutlivesTheRequest checks that the permit of a request without a reply is held until its deadline, and that the request
+// TestPermitOutlivesTheRequest checks that a Permit is held until its deadline if the request gets no reply, and that the request
 // deletes nothing if it runs later.
 func TestPermitOutlivesTheRequest(t *testing.T) {
 	t.Parallel()

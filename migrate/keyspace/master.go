@@ -24,7 +24,7 @@ type master struct {
 	c      *resp.Client
 	db     int
 	reader *mover.Transfer // see readerFor
-	// connected is the number of connected replicas, all of which WAIT counts, including external ones. replicas is the number that
+	// connected is the number of connected replicas, including external ones, which WAIT also counts. replicas is the number that
 	// must acknowledge each write.
 	connected, replicas int
 }
@@ -82,7 +82,7 @@ func (m *master) selectDB(ctx context.Context, db int) error {
 	return nil
 }
 
-// run runs a script in a database under a permit.
+// run runs a script in a database while holding a Permit from the Guard.
 func (m *master) run(ctx context.Context, db int, s script) (resp.Reply, error) {
 	if err := m.selectDB(ctx, db); err != nil {
 		return resp.Reply{}, err

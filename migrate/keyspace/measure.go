@@ -22,7 +22,7 @@ type Survey struct {
 	Classify  func(db int, key []byte) int
 	// Owns reports whether a slot is counted. It runs on the goroutine that calls Measure.
 	Owns func(slot int) bool
-	// Memory also measures sizes, which takes about five times as long.
+	// Memory enables measuring key sizes, which makes the scan about five times slower.
 	Memory bool
 	// MaxKeys is the number of keys scanned before the rest is extrapolated; 0 means all.
 	MaxKeys int64
@@ -103,7 +103,7 @@ func Measure(ctx context.Context, s Survey) (Load, error) {
 // sample holds the loads that are extrapolated to the unscanned part of a database.
 type sample map[int]topology.SlotLoad
 
-// outlier is the size in bytes from which a key is counted once instead of being extrapolated.
+// outlier is the size in bytes at which a key is too large to extrapolate from, and is counted only once.
 const outlier = 4 << 20
 
 func (l *Load) addDatabase(ctx context.Context, c *resp.Client, s Survey, db int, keys int64) error {

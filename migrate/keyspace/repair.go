@@ -42,8 +42,8 @@ func DropReserved(ctx context.Context, t redis.Target, list []Reserved) (int64, 
 //
 // A single goroutine calls Enter and Leave alternately.
 type Guard interface {
-	// Enter returns a Permit that is valid until Leave. In between, the node acknowledges no newer routing table, so a new job
-	// cannot start copying until the node's lease expires, which takes longer than Permit.Left.
+	// Enter returns a Permit that is valid until Leave. In between, the node acknowledges no newer routing table. A new job
+	// therefore cannot start copying until the node's lease expires, which takes longer than Permit.Left.
 	Enter() (Permit, error)
 	Leave()
 }

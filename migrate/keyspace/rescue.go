@@ -20,7 +20,8 @@ type Rescue struct {
 	// From is the group that stores the orphans. Masters maps every group ID to its master.
 	From    int
 	Masters map[int]Master
-	// Owner returns the group that serves a slot, or 0. The Guards stop granting permits once a table change invalidates it.
+	// Owner returns the group that serves a slot, or 0. The Guards stop granting permits once a routing change makes its results
+	// stale.
 	Owner func(slot int) int
 	// Placement maps keys to slots. It is valid for as long as Owner is.
 	Placement *topology.Placement
@@ -41,8 +42,8 @@ type Rescued struct {
 }
 
 const (
-	// batchKeys and batchBytes bound one batch, so that its script blocks clients for only about a millisecond. A batch ends with
-	// the value that exceeds batchBytes.
+	// batchKeys and batchBytes bound one batch, so that its script blocks clients for only about a millisecond. The last value of a
+	// batch may take it over batchBytes.
 	batchKeys  = 300
 	batchBytes = 1 << 20
 )
@@ -142,7 +143,8 @@ const ticketScript = deadlineCheck + `redis.call('PERSIST',KEYS[1])
 redis.call('SETNX',KEYS[1],ARGV[2])
 return redis.call('GET',KEYS[1])`
 
-// ticket assigns a rescue ID to the source. If an interrupted run left one, ticket reuses it and first settles that run's journals.
+// ticket assigns a rescue ID to the source. If an interrupted run left an ID, it is reused, and that run's journaled moves are
+// completed first.
 func (b *rescuer) ticket(ctx context.Context) error {
 	r, err := b.from.run(ctx, 0, script{text: ticketScript, keys: [][]byte{[]byte(fence.TicketKey)}, args: [][]byte{[]byte(b.token)}})
 	if err != nil {
@@ -163,7 +165,7 @@ func (b *rescuer) ticket(ctx context.Context) error {
 	return nil
 }
 
-// resume settles the orphans listed in the journals on a group's master.
+// resume completes the interrupted moves that are listed in the journals on a group's master.
 func (b *rescuer) resume(ctx context.Context, group int) error {
 	dest, err := b.master(ctx, group)
 	if err != nil {
@@ -218,7 +220,7 @@ func (b *rescuer) rescuePage(ctx context.Context, p Page) error {
 
 // rescueBatch moves one batch of orphans to their owner.
 func (b *rescuer) rescueBatch(ctx context.Context, dest *master, db int, keys [][]byte) error {
-	// Claim the journal before reading the values, so that a run that read them earlier can no longer store them.
+	// Claim the journal before reading the values, so that an earlier run can no longer store its stale ones.
 	names, err := b.claim(ctx, dest, db)
 	if err != nil {
 		return err
@@ -287,7 +289,7 @@ func (b *rescuer) settle(ctx context.Context, dest *master, db int, names [][]by
 		}
 		s := script{text: deleteScript}
 		for _, name := range names {
-			if b.Owner(b.Placement.Slot(db, name)) != b.From { // the slot may have migrated to From in the meantime
+			if b.Owner(b.Placement.Slot(db, name)) != b.From { // the slot may have migrated to the source group in the meantime
 				s.keys = append(s.keys, name)
 			}
 		}

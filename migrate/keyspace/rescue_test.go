@@ -10,7 +10,7 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// hookedGuard calls before ahead of each permit, passing the number granted so far.
+// hookedGuard is a Guard that runs a hook at the start of each Enter, passing the number of permits granted so far.
 type hookedGuard struct {
 	guard
 	before func(n int) error
@@ -177,7 +177,7 @@ func TestBringOverwritesNothing(t *testing.T) {
 	key := keyOf(600, 0)
 	h.stores[1].do(t, 0, []string{"SET", key, "old"})
 	h.guards[2].before = func(n int) error {
-		if n == 1 { // the value is read after the first permit
+		if n == 1 { // on the second Guard.Enter call, the orphan's value has been read but not yet stored
 			h.stores[2].do(t, 0, []string{"SET", key, "new"})
 		}
 		return nil

@@ -54,7 +54,7 @@ func (b *bigKey) write(lines ...string) {
 	b.check(b.m.reach(b.tb.Context()))
 }
 
-// finish requires that the first cutover succeeds with little to copy, and that the key is intact.
+// finish checks that the first cutover succeeds with little to copy, and that the key is intact.
 func (b *bigKey) finish() {
 	b.tb.Helper()
 	before := b.bytes

@@ -20,7 +20,7 @@ type cutover struct {
 	loop    catchup.Loop
 	work    work // cost of the current round, or of the whole cutover
 	scanned bool // see finishUnfollowed
-	// precopied is the duration of precopy, excluding waited, the time spent on rate limits.
+	// precopied is the duration of precopy without rate-limit delays. waited is the total of those delays.
 	precopied, waited time.Duration
 }
 
@@ -55,7 +55,7 @@ func (w *work) blame() error {
 		"stop writing to it for a moment, split it, or raise the job's rate limit or migrate-big-bytes")}
 }
 
-// overBudget reports whether the cutover has found more work than it may do.
+// overBudget reports whether the cutover has found more work than its budget allows.
 func (m *Mover) overBudget() bool {
 	return m.held && m.follower != nil && m.work.cost > slack+max(m.loop.Budget, m.allowed)
 }
@@ -92,8 +92,8 @@ func (m *Mover) CatchUp(ctx context.Context) error {
 	})
 }
 
-// Prepare is CatchUp immediately before a cutover. It also waits for the target's replicas, which may still be loading a
-// large value.
+// Prepare is like CatchUp, but is called immediately before a cutover. It also waits for the target's replicas, which may still be
+// loading a large value.
 func (m *Mover) Prepare(ctx context.Context) error {
 	for try := 0; ; try++ {
 		if err := m.CatchUp(ctx); err != nil || try == catchup.MaxStalls {
@@ -114,7 +114,7 @@ func (m *Mover) hold() {
 	}
 }
 
-// Hurry runs a round while the nodes are pausing requests. It leaves a large round to Finish, because clients may still overwrite
+// Hurry runs one round while the nodes are pausing requests. A large round is left to Finish, because clients may still overwrite
 // its keys.
 func (m *Mover) Hurry(ctx context.Context) error {
 	if m.hold(); m.follower == nil || m.dirty.pending() > slack/4 {
@@ -124,8 +124,8 @@ func (m *Mover) Hurry(ctx context.Context) error {
 }
 
 // Finish copies the remaining keys and waits until the target and its replicas have them. Clients must have stopped writing. Finish
-// returns ErrLater if it finds too much work, or if until has passed between two steps; it never interrupts a request, which would
-// break the connection. If until is zero, the only limit is the target's timeout on the wait for its replicas.
+// returns ErrLater if it finds too much work, or if the until deadline has passed between two steps; it never interrupts a request,
+// which would break the connection. With a zero deadline, only the wait for the replicas is limited, by the target's timeout.
 func (m *Mover) Finish(ctx context.Context, until time.Time) error {
 	if m.hold(); until.IsZero() {
 		m.allowed = math.MaxInt64 - slack

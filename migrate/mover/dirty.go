@@ -22,8 +22,8 @@ type dbKey struct {
 	key string
 }
 
-// dirty records the writes that the target lacks. A key is in at most one of keys, big and replays. Keys in big or replays are
-// "tracked": their copies are updated incrementally instead of being rewritten.
+// dirty records the writes that the target lacks. A key is in at most one of the fields keys, big and replays. Those in big or
+// replays are "tracked": their copies are updated incrementally instead of being rewritten.
 type dirty struct {
 	match Match
 
@@ -35,7 +35,7 @@ type dirty struct {
 	replays   map[int]*parts.Replay // by database
 	unchecked int64                 // bytes recorded since maxBacklog was checked
 	history   map[dbKey]history
-	groups    int   // the highest history.group assigned
+	groups    int   // the highest snapshot group ID assigned so far
 	failed    error // a *KeyError
 }
 

@@ -81,7 +81,7 @@ func (m *Mover) awaitReplicas(ctx context.Context, until time.Time) error {
 func (m *Mover) Replicated() *topology.Position { return m.replicated }
 
 // awaitFsync waits until the target has fsynced the copied keys, if it supports WAITAOF. Otherwise a crash just after the cutover
-// could lose all of them. The few keys copied later are as durable as any other write.
+// could lose all of them. The few keys that are copied afterwards get the same durability as ordinary client writes.
 func (m *Mover) awaitFsync(ctx context.Context) error {
 	if !m.target.Syncs || !m.target.AtLeast(7, 2) {
 		return nil

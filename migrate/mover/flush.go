@@ -9,11 +9,11 @@ import (
 	"codis/migrate/pipeline"
 )
 
-// maxPausedRecopy is the maximum number of keys in a database that is copied again while requests are paused.
+// maxPausedRecopy is the size in keys of the largest flushed database that may be copied again while requests are paused.
 const maxPausedRecopy = 10_000
 
-// recopies reports whether a flushed database is copied again instead of failing the batch. That needs the source's stream, and
-// a target whose matching keys are all copies or claimed.
+// recopies reports whether a flushed database can be copied again instead of failing the batch. That requires the source's
+// replication stream, and a way to tell the copies on the target from its own keys.
 func (m *Mover) recopies() bool {
 	return !m.cfg.Unfollowed && m.cfg.Foreign == nil && m.cfg.Only == nil
 }
@@ -50,7 +50,7 @@ func (d *dirty) forgetFlushed() map[int]bool {
 	return maps.Clone(d.flushed)
 }
 
-// checkFlush handles the error of a write to a database of the target. It returns nil if recopy repairs the cause.
+// checkFlush handles the error from a write to a target database. It returns nil if the cause is a flush that recopy will repair.
 func (m *Mover) checkFlush(db int, err error) error {
 	if !errors.Is(err, pipeline.ErrUnmarked) {
 		return err

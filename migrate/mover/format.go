@@ -21,7 +21,7 @@ type Dialect struct {
 
 	name                                string // describes the server in messages
 	replica, valkey                     bool
-	compatible, release                 redis.Version // these differ for Valkey
+	compatible, release                 redis.Version // the Redis-compatible and the actual version, which differ for Valkey
 	rdb                                 int           // 0 if unknown
 	dumps, restores, fieldTTLs, proxied bool
 	modules                             []string
@@ -67,7 +67,7 @@ func AskDialect(ctx context.Context, o resp.ClientOptions) (Dialect, error) {
 			d.modules = append(d.modules, name)
 		}
 	}
-	if !d.replica { // replicated commands are exempt
+	if !d.replica { // size limits do not apply to replicated commands
 		d.limits = sizeLimitsOf(o.Addr, r[7], r[8])
 	}
 	d.rdb, err = rdb.VersionOf(ctx, c)
@@ -104,8 +104,8 @@ type Format struct {
 	NoDump string
 
 	fieldTTLs bool // some source supports hash field TTLs
-	// Each of these names a target that lacks a feature: hash field TTLs, the stream counters of Redis 7.0, or the stream commands
-	// of Redis 6.2.
+	// Each of these fields names a target that lacks a feature, respectively: hash field TTLs, the stream counters of Redis 7.0,
+	// and the stream commands of Redis 6.2.
 	noFieldTTLs, noCounters, noConsumers string
 	// noModule describes a replica that would silently drop module values that its master accepts.
 	noModule string
@@ -157,8 +157,8 @@ func (f Format) Warning() string {
 // moduleValue is the first byte of a module type's DUMP payload.
 const moduleValue = 7
 
-// admit rejects a write that a target or its replica would not accept. It guards the connection, so it also covers the
-// chunks of big keys.
+// admit rejects a write that a target or its replica would not accept. It runs for every request on the connection, so it also
+// covers the chunks of big keys.
 func (f Format) admit(db int, args [][]byte) error {
 	for _, arg := range args[1:] {
 		if err := f.limits.argument.check(int64(len(arg))); err != nil {

@@ -20,7 +20,7 @@ const (
 // connection, which looks like a network failure.
 type sizeLimits struct {
 	argument sizeLimit
-	buffer   sizeLimit // newer servers count a whole transaction toward it
+	buffer   sizeLimit // query buffer limit; newer servers count a whole transaction toward it
 }
 
 // sizeLimitsOf reads the replies to CONFIG GET for both settings.

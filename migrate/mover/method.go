@@ -9,11 +9,12 @@ import (
 )
 
 const (
-	// A key is tracked if it exceeds coldBytes, or if it exceeds hotBytes and is written during the migration.
+	// A key's copy is updated incrementally ("tracked") if its size exceeds coldBytes, or exceeds hotBytes and the key is written
+	// during the migration.
 	coldBytes = 1 << 20
 	hotBytes  = 16 << 10
-	// maxTracked bounds the number of optionally tracked keys, because the cutover verifies each one. At most a quarter of them may
-	// be cold.
+	// maxTracked bounds the number of keys that are tracked only as an optimization, because the cutover verifies each one. Keys
+	// that clients have not written may use at most a quarter of this limit.
 	maxTracked = 8192
 	// maxSnapshot is the size limit for falling back to a snapshot when a chunked copy cannot keep up with the writes. A higher
 	// migrate-big-bytes overrides it.
@@ -35,7 +36,7 @@ type history struct {
 func (m *Mover) track(db int, k parts.Key, big, hot bool) bool {
 	d, at := &m.dirty, dbKey{db, k.Name}
 	canChunk, canSnapshot := parts.Length(k.Kind) != "", m.canSnapshot(k)
-	// A list is dumped in blocks, so only its bytes matter.
+	// DUMP serializes a list in blocks, so its cost depends on bytes rather than on the element count.
 	stalls := big && (k.Kind != "list" || k.Size > m.cfg.Limits().Big.Bytes/4) || !m.headroom.fits(k.Size)
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -61,7 +62,7 @@ func (m *Mover) track(db int, k parts.Key, big, hot bool) bool {
 		d.keys.Add(db, []byte(k.Name)) // deferred until after this cutover
 		return true
 	}
-	long := k.Kind == "string" && k.Size > coldBytes && !m.restores // DUMP would compress it
+	long := k.Kind == "string" && k.Size > coldBytes && !m.restores // DUMP would spend time compressing a long string
 	d.forgetLocked(db, []byte(k.Name))
 	d.keys.Delete(db, k.Name)
 	if !canChunk || canSnapshot && (h.snapshot || !stalls && !long && !h.chunks) {
@@ -139,7 +140,7 @@ func (m *Mover) lost(db int, k parts.Key, why error, partners []string) {
 	}
 }
 
-// linkLocked restarts the given keys, and any keys previously linked to them, from one shared snapshot.
+// linkLocked restarts the copies of the given keys, and of any keys previously linked to them, from one shared snapshot.
 func (d *dirty) linkLocked(db int, names []string) {
 	d.groups++
 	merged := map[int]bool{}

@@ -53,7 +53,8 @@ type Config struct {
 	Replicas []resp.ClientOptions
 	// Lagging are the target's other replicas. If reachable, they are considered when the Format is chosen.
 	Lagging []resp.ClientOptions
-	// Foreign is set for a destination outside the cluster: To may then be a Redis Cluster master or a Codis node, and Mark is empty.
+	// Foreign is set for a destination outside the cluster. In that case, the target may be a Redis Cluster master or a Codis node,
+	// and Mark is empty.
 	Foreign *Format
 	// Followers is the number of source replicas that must acknowledge the final deletions.
 	Followers int
@@ -69,7 +70,7 @@ type Config struct {
 	// Only, if set, filters the keys to copy.
 	Only Filter
 	// Claim is set if the target may have matching keys of its own. It is called just before keys are written or deleted on the
-	// target. It fails if a write would overwrite such a key, and returns the subset of deletions that apply to copies.
+	// target. It fails if a write would overwrite such a key, and returns only those deletions that affect the mover's own copies.
 	Claim func(ctx context.Context, db int, writes, deletions [][]byte) (copies [][]byte, err error)
 	// Flushed, if set, is called before a database that was flushed on either server is copied again.
 	Flushed func(ctx context.Context, db int) error
@@ -109,9 +110,9 @@ type Limits struct {
 type Mover struct {
 	cfg Config
 	Transfer
-	scan     *pipeline.Conn // to the source
+	scan     *pipeline.Conn // connection to the source
 	replicas []*pipeline.Conn
-	pings    [2]*pipeline.Conn // to the source and the target, for backOff
+	pings    [2]*pipeline.Conn // connections to the source and the target, for backOff
 	follower *catchup.Source
 	marked   map[int]bool
 	fitted   map[dbKey]bool // see checkRoomForBig

@@ -20,8 +20,8 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// trial migrates the lower half of the slots between two servers, with clients that can be paused. Every command is also sent to a
-// shadow server, which serves as the reference.
+// trial is a test fixture that migrates the lower half of the slots between two servers, with clients that can be paused. Every
+// command is also sent to a shadow server, which serves as the reference.
 type trial struct {
 	tb               testing.TB
 	from, to, shadow *resptest.Server

@@ -17,7 +17,7 @@ var streamFields = []string{"length", "radix-tree-keys", "radix-tree-nodes", "la
 	"recorded-first-entry-id", "entries", "groups", "iids-added", "iids-duplicates",
 	"name", "last-delivered-id", "entries-read", "lag", "pel-count", "pending", "consumers"}
 
-// streamDefaults are the nonzero values of other fields in a new stream.
+// streamDefaults holds the nonzero defaults of the XINFO STREAM fields that are not in streamFields.
 var streamDefaults = map[string]int64{"idmp-duration": 100, "idmp-maxsize": 100}
 
 // checkStream fails if a stream or a group has state that buildStream would drop.
@@ -36,7 +36,7 @@ func (f Format) buildStream(it *item, info map[string]resp.Reply) error {
 	if err := f.checkStream(info); err != nil {
 		return err
 	}
-	key, entries := string(pipeline.Text(it.name)), map[string][]resp.Reply{} // nil for a placeholder
+	key, entries := string(pipeline.Text(it.name)), map[string][]resp.Reply{} // a nil entry is a placeholder for a deleted but pending ID
 	var groups item
 	for _, g := range info["groups"].Array {
 		if err := f.buildGroup(&groups, key, redis.Fields(g), entries); err != nil {

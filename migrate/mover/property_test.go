@@ -62,7 +62,7 @@ func copyUnderRandomWrites(t *testing.T, tr *trial, seed uint64) {
 	limits.Big = fence.Limits{Bytes: 400 << w.random.IntN(5), Elements: 10 << w.random.IntN(4)}
 	cfg := tr.config()
 	cfg.Match, cfg.Limits = All, func() Limits { return limits }
-	cfg.Wait = func(context.Context, int, int64) error { w.write(4); return nil } // between any two chunks
+	cfg.Wait = func(context.Context, int, int64) error { w.write(4); return nil } // write between any two chunks
 	m := mustOpen(t, cfg)
 	m.loop.Budget = catchup.MaxBudget
 	// The copy continues after Finish, as after a cutover that has timed out.
@@ -237,7 +237,7 @@ func describe(tb testing.TB, s *resptest.Server) map[string]string {
 				reads = append(reads, []string{"XINFO", "STREAM", key, "FULL", "COUNT", "0"})
 			case "array":
 				reads = append(reads, []string{"ARNEXT", key})
-			case "vectorset": // its digest covers the graph, which is random
+			case "vectorset": // a vector set's digest covers its randomized graph
 				reads = reads[:1]
 				for i := range 60 {
 					reads = append(reads, []string{"VEMB", key, strconv.Itoa(i)}, []string{"VGETATTR", key, strconv.Itoa(i)})
@@ -270,7 +270,7 @@ func flatten(r resp.Reply) string {
 			})
 		case "pending":
 			for _, e := range r.Array[i+1].Array {
-				e.Array[len(e.Array)-2] = resp.Reply{} // the delivery time
+				e.Array[len(e.Array)-2] = resp.Reply{} // blank out the delivery time
 			}
 		}
 		items = append(items, flatten(r.Array[i]))

@@ -12,7 +12,7 @@ import (
 // keyOverhead is the approximate memory that a key uses in addition to its name and value.
 const keyOverhead = 100
 
-// checkRoom fails if need additional bytes would take the target to its maxmemory, where it would evict keys or reject its own
+// checkRoom fails if the additional bytes would take the target to its maxmemory, where it would evict keys or reject its own
 // clients' writes (SAFETY M1). It is skipped during a cutover, which copies little.
 func (m *Mover) checkRoom(ctx context.Context, target *pipeline.Conn, need int64) error {
 	if m.held || m.cfg.MayEvict == nil {
@@ -24,7 +24,7 @@ func (m *Mover) checkRoom(ctx context.Context, target *pipeline.Conn, need int64
 	if err != nil || limit == 0 || m.cfg.MayEvict(info["maxmemory_policy"]) {
 		return err
 	}
-	const reserve = 50 // 2% stays free for the target's clients
+	const reserve = 50 // 1/50 of maxmemory stays free for the target's clients
 	if free := freeMemory(info) - limit/reserve; need > free {
 		return fmt.Errorf("the keys do not fit on %s (maxmemory %s, %s); raise maxmemory, or see the setting migrate-eviction",
 			target.Addr(), bytesize.Format(limit), info["maxmemory_policy"])

@@ -16,8 +16,8 @@ type key struct {
 	long bool // the value is a long string
 }
 
-// MEMORY USAGE extrapolates from a sample of 100 elements. Its result is exact for smaller keys, and exceeds exactBelow for larger
-// ones, because each element takes about 50 bytes. Only keys above exactBelow therefore need further measuring.
+// MEMORY USAGE extrapolates from a sample of 100 elements, so it is exact for keys with no more than that. An element takes about
+// 50 bytes, so any larger key reports more than exactBelow. Only those keys need to be measured again.
 var (
 	sample100  = []byte("$7\r\nSAMPLES\r\n$3\r\n100\r\n")
 	sampleAll  = []byte("$7\r\nSAMPLES\r\n$1\r\n0\r\n")
@@ -76,7 +76,7 @@ type candidate struct {
 // trackBig measures the keys that may be big, hands the big ones over to roundBig, and returns the rest.
 func (m *Mover) trackBig(ctx context.Context, p page, keys []key) ([]key, error) {
 	limits := m.cfg.Limits().Big
-	floor := min(exactBelow, limits.Bytes, limits.Elements) // an element takes more than a byte
+	floor := min(exactBelow, limits.Bytes, limits.Elements) // the size in bytes is an upper bound on the element count
 	c := m.read
 	var all []*candidate
 	for i := range keys {

@@ -131,7 +131,7 @@ func (m *Mover) roundBig(ctx context.Context) error {
 	return m.dirty.err()
 }
 
-// roundChunks updates a chunked copy. Once the copy is exact, it is handed over to the replay, which needs no round trips per key.
+// roundChunks updates a chunked copy. Once the copy is exact, a parts.Replay maintains it, which needs no round trips per key.
 func (m *Mover) roundChunks(ctx context.Context, at dbKey, b *parts.Copy) error {
 	d := &m.dirty
 	s, err := m.servers(ctx, at.db)

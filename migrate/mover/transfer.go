@@ -11,13 +11,13 @@ import (
 	"codis/router/resp"
 )
 
-// Transfer reads and writes whole values in pipelined batches. It ignores concurrent writes, so the caller must either track them,
-// as Mover does, or have none. After an error, its connections must be closed.
+// Transfer reads and writes whole values in pipelined batches. It does not detect concurrent writes, so the caller must either
+// track them, as Mover does, or prevent them. After an error, its connections must be closed.
 type Transfer struct {
 	read, to       *pipeline.Conn
 	source, target redis.Capabilities
 	format         Format
-	age            string // the OBJECT subcommand that reads a key's eviction rank, or "" if it is not kept
+	age            string // the OBJECT subcommand (IDLETIME or FREQ) whose value is preserved, or ""
 	restores       bool   // strings are also copied with RESTORE
 	noDump         bool   // the target or one of its replicas cannot read the source's DUMP payloads
 	singly         bool   // each command has one key, because the destination may be sharded
@@ -26,14 +26,15 @@ type Transfer struct {
 	skips          int // the number of upcoming pages for which readShort is skipped
 }
 
-// NewTransfer returns a Transfer for Copy. Either connection may lead to a server, a Redis Cluster master or a Codis node.
+// NewTransfer returns a Transfer that supports the Copy method. Either connection may lead to a server, a Redis Cluster master or a
+// Codis node.
 func NewTransfer(from, to *pipeline.Conn, f Format) *Transfer {
 	t := &Transfer{read: from, to: to, singly: true, relative: true}
 	t.use(f)
 	return t
 }
 
-// NewReader returns a Transfer for Read.
+// NewReader returns a Transfer that supports only the Read method.
 func NewReader(ctx context.Context, from *pipeline.Conn, f Format) (*Transfer, error) {
 	t := &Transfer{read: from, to: new(pipeline.Conn), singly: true, restores: true}
 	t.use(f)
@@ -141,7 +142,7 @@ func (t *Transfer) splitBig(ctx context.Context, keys []key, limits fence.Limits
 	}
 	var large []key
 	small = slices.DeleteFunc(keys, func(k key) bool {
-		if k.size <= min(limits.Bytes, limits.Elements) { // an element takes more than a byte
+		if k.size <= min(limits.Bytes, limits.Elements) { // the size in bytes is an upper bound on the element count
 			return false
 		}
 		large = append(large, k)

@@ -46,7 +46,7 @@ func (m *Mover) precopy(ctx context.Context) error {
 	return err
 }
 
-// watch watches a key on the connection that otherwise only sends PINGs.
+// watch sends WATCH for a key on the source connection that is otherwise used only for PINGs.
 func (m *Mover) watch(ctx context.Context, at dbKey) error {
 	if err := m.pings[0].Select(ctx, at.db); err != nil {
 		return err

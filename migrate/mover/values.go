@@ -73,11 +73,11 @@ func (t *Transfer) readPage(ctx context.Context, p page, small bigFilter, emit f
 	return t.readLong(ctx, p, others, small, emit)
 }
 
-// skipsAfter is the number of pages for which readShort is skipped after a page with few short strings.
+// skipsAfter is the number of pages that bypass readShort after a page turns out to have few short strings.
 const skipsAfter = 15
 
 // readShort reads the keys that are strings of at most limit bytes, and returns the names of the others. This is the cheapest read
-// for the server, and a dataset usually consists mostly of such keys or has none.
+// for the server, and most datasets have either mostly short strings or none.
 func (t *Transfer) readShort(ctx context.Context, names [][]byte, limit int64, volatile bool) (items []item, others [][]byte, err error) {
 	if t.restores || t.skips > 0 {
 		t.skips = max(0, t.skips-1)
@@ -172,7 +172,7 @@ func (t *Transfer) readWhole(ctx context.Context, keys []key, volatile bool) ([]
 	}
 	for i, k := range keys {
 		items[i] = item{name: k.name, string: k.long, expiry: noExpiry}
-		if k.long { // DUMP would compress it
+		if k.long { // use GETRANGE, because DUMP would spend time compressing the string
 			c.Begin("GETRANGE", 4)
 			c.Raw(k.name)
 			c.Raw([]byte("$1\r\n0\r\n$2\r\n-1\r\n"))
@@ -287,7 +287,7 @@ func (m *Mover) store(ctx context.Context, v values) error {
 // write sends values to the selected database.
 func (t *Transfer) write(ctx context.Context, v values, mark string, limits Limits) error {
 	c := t.to
-	if buffer := t.format.limits.buffer; buffer.bytes > 0 { // a name is sent again with its TTL
+	if buffer := t.format.limits.buffer; buffer.bytes > 0 { // leave room for overhead, such as key names repeated to set TTLs
 		limits.Bytes = min(limits.Bytes, buffer.bytes/4)
 	}
 	owners := make([]*item, 0, len(v.items)) // the item of each request; nil for multi-key requests

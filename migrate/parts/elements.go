@@ -44,7 +44,7 @@ type changes struct {
 	dirty       map[string]struct{}
 	ranges      [][]string // score ranges that were removed
 	popped      bool       // other members of a sorted set were removed without being named
-	inner       bool       // those members may have been in the middle of the set
+	inner       bool       // the unnamed removed members may have been in the middle of the set
 	bytes, cost int64
 }
 
@@ -65,7 +65,7 @@ func (e *elements) written(w stream.Write) bool {
 		named = named[1:2]
 	case "zadd":
 		for at, option := range command.Lookup([]byte(w.Command)).Options(w.Args) {
-			if named = w.Args[at:]; option == "" { // the first score
+			if named = w.Args[at:]; option == "" { // the options end at the first score
 				break
 			}
 		}
@@ -136,7 +136,7 @@ func (e *elements) round(ctx context.Context, c *Copy, s Servers) (int, error) {
 	was := e.changes
 	e.shed()
 	c.mu.Unlock()
-	// A member that this removes by mistake has also been written, so it is read again below.
+	// Replaying a range removal may also remove a member that was added later. Such a member is dirty, so it is read again below.
 	for ranges := range slices.Chunk(was.ranges, chunkElements) {
 		if err := c.put(ctx, s, 0, func() {
 			for _, r := range ranges {
@@ -157,7 +157,7 @@ func (e *elements) round(ctx context.Context, c *Copy, s Servers) (int, error) {
 	}
 	if was.popped {
 		removed, err := e.compareEnds(ctx, c, s)
-		if err == nil && was.inner && s.Portable { // otherwise a snapshot takes over
+		if err == nil && was.inner && s.Portable { // otherwise the key is copied again from a snapshot
 			err = e.compareRanks(ctx, c, s)
 		}
 		return n + removed, err

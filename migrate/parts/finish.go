@@ -102,7 +102,7 @@ func (k Key) compare(source, target state) error {
 	switch {
 	case (source.expiry == absent) != (target.expiry == absent):
 		return fmt.Errorf("%w: it exists on only one of the servers", ErrAgain)
-	case source.length < target.length && k.Kind == "zset": // chunks can miss a removal in the middle
+	case source.length < target.length && k.Kind == "zset": // a chunked copy can miss removals from the middle of a sorted set
 		return fmt.Errorf("%w: members were removed by range", ErrReplay)
 	case source.length != target.length && !k.volatile:
 		return fmt.Errorf("%w: the source has %d elements, the target %d", ErrAgain, source.length, target.length)

@@ -20,10 +20,10 @@ type list struct {
 	// changes are the writes that have not been applied yet, in order. The Copy's lock guards them.
 	changes  []change
 	cost     int64
-	receives bool // it receives elements from another list, which a replay would also need
+	receives bool // the list receives elements from another list, so it cannot be replayed on its own
 
-	emptied bool // more elements were popped than it had, so positions are unknown
-	seen    bool // now is valid
+	emptied bool // more elements were popped than the list had, so positions are unknown
+	seen    bool // the now field has been set
 	now     span // the source's positions at the last read
 	begun   bool // the copy has a starting position, and its elements are still useful
 	has     span // the positions that the copy holds
@@ -96,8 +96,8 @@ func (l *list) written(w stream.Write) bool {
 	return true
 }
 
-// apply updates the positions for a change. The copy keeps only positions that were never popped, because a popped position may
-// since hold a different element.
+// apply updates the positions for a change. The copy keeps only positions that were never popped, because a later push may have put
+// a different element there.
 func (l *list) apply(c change) {
 	if c.trim != nil {
 		size := l.now.end - l.now.first
@@ -160,7 +160,7 @@ func (l *list) step(ctx context.Context, c *Copy, s Servers) (int, error) {
 		return 0, err
 	}
 	if !l.begun {
-		// Start in the middle, which pops at either end reach last.
+		// Start in the middle, because pops from either end affect it last.
 		middle := (l.now.first + l.now.end) / 2
 		l.begun, l.has, l.stale.left, l.stale.right = true, span{middle, middle}, 0, 0
 		return 0, c.put(ctx, s, 0, func() { s.To.AddKey("UNLINK", c.name) })

@@ -15,9 +15,9 @@ import (
 	"codis/router/resp"
 )
 
-// log copies a stream in ID order. Each page has the entries and pending entries of a range of IDs at one replication offset.
-// The commands up to that offset are replayed first, which has no effect on IDs that the copy lacks. So the copy is always
-// an exact prefix of the stream, and after the last page only the replay continues.
+// log copies a Redis stream in ID order. Each page holds the entries and pending entries of one ID range, read at one replication
+// offset. The commands up to that offset are replayed first, which has no effect on IDs that the copy lacks. The copy is therefore
+// always an exact prefix of the stream, and after the last page only the replay continues.
 type log struct {
 	// The Copy's lock guards writes and bytes.
 	writes []write
@@ -115,7 +115,7 @@ func (l *log) replay(ctx context.Context, c *Copy, s Servers, writes []write) er
 				}
 			})
 		}
-		if aboutKey(err) || denied(err) { // the value may still be acceptable
+		if aboutKey(err) || denied(err) { // the error need not mean that the value itself is rejected
 			return fmt.Errorf("%w: %w", ErrAgain, err)
 		} else if err != nil {
 			return err
@@ -124,7 +124,7 @@ func (l *log) replay(ctx context.Context, c *Copy, s Servers, writes []write) er
 	return nil
 }
 
-// page is the state of a stream from log.next to end.
+// page holds the contents of a stream for one range of IDs.
 type page struct {
 	offset            int64
 	end               id
@@ -147,7 +147,7 @@ type claim struct {
 var copiedFields = []string{"length", "radix-tree-keys", "radix-tree-nodes", "last-generated-id", "max-deleted-entry-id", "entries-added",
 	"recorded-first-entry-id", "groups", "first-entry", "last-entry"}
 
-// fieldDefaults are the values of other fields in a new stream, where they are not zero.
+// fieldDefaults holds the nonzero defaults of the XINFO STREAM fields that are not in copiedFields.
 var fieldDefaults = map[string]int64{"idmp-duration": 100, "idmp-maxsize": 100}
 
 // read returns the next page, or nil if it must be read again because the set of groups has changed.
@@ -226,7 +226,7 @@ func (p *page) addClaims(group string, pending []resp.Reply, count, now int64) e
 // a placeholder is added for it and deleted afterwards.
 func (l *log) store(s Servers, name string, p *page) {
 	if !l.begun {
-		s.To.Add("XGROUP", "CREATE", name, "codis", "0", "MKSTREAM") // the only way to create a stream without an ID
+		s.To.Add("XGROUP", "CREATE", name, "codis", "0", "MKSTREAM") // the only way to create a stream without adding an entry
 		s.To.Add("XGROUP", "DESTROY", name, "codis")
 		for i, group := range p.groups {
 			s.setGroup("CREATE", name, redis.Fields(group))

@@ -46,7 +46,7 @@ type Key struct {
 	Size int64
 	// Chunked is true if the key was copied in chunks by a Copy.
 	Chunked  bool
-	volatile bool // fields expire on each server independently, so the lengths may differ
+	volatile bool // has field TTLs, which expire independently on each server, so lengths may differ
 }
 
 // Cost estimates the work of copying the whole key.
@@ -207,8 +207,8 @@ func (c *Copy) classify(ctx context.Context, s Servers, err error) error {
 	return cmp.Or(failed, c.Err(), fmt.Errorf("%w: %w", ErrRejected, err))
 }
 
-// Settle verifies a copy with nothing pending. If ok is true and still nothing is pending, the copy is exact at the offset,
-// and a Replay can adopt it.
+// Settle verifies a copy that has no pending writes. If ok is true and no write has arrived since, the copy is exact at the
+// returned offset, and a Replay can adopt it.
 func (c *Copy) Settle(ctx context.Context, s Servers) (offset int64, ok bool, err error) {
 	c.mu.Lock()
 	l, isList := c.value.(*list)
@@ -239,8 +239,8 @@ func (c *Copy) Finish(ctx context.Context, s Servers) error {
 	return cmp.Or(err, lost)
 }
 
-// put sends the writes that queue adds, which total approximately the given bytes. Their transaction also verifies that the target
-// has not evicted the key (SAFETY K1).
+// put sends the writes added by the queue callback, whose approximate size is bytes. Their transaction also verifies that the
+// target has not evicted the key (SAFETY K1).
 func (c *Copy) put(ctx context.Context, s Servers, bytes int, queue func()) error {
 	s.To.AddKey("PERSIST", c.name) // an abandoned cutover may have set the TTL
 	s.To.AddKey("EXISTS", c.name)

@@ -30,7 +30,7 @@ func (e *elements) compareEnds(ctx context.Context, c *Copy, s Servers) (removed
 	return removed, nil
 }
 
-// compareRanks prunes the copy wherever two members are further apart than on the source.
+// compareRanks removes stale members from the copy wherever the rank distance between two members is greater than on the source.
 func (e *elements) compareRanks(ctx context.Context, c *Copy, s Servers) error {
 	length, err := s.To.One(ctx, "ZCARD", string(c.name))
 	if err != nil {

@@ -36,7 +36,7 @@ type replayed struct {
 	Key
 	group   int
 	copied  bool
-	offset  int64 // of the snapshot
+	offset  int64 // replication offset of the snapshot
 	exists  bool  // whether the key existed on the target after the last command
 	pending int64 // cost of its commands in the backlog; guarded by the lock
 	shed    bool  // guarded by the lock
@@ -78,7 +78,7 @@ func (r *Replay) lose(name string, why error, partners []string) {
 	}
 }
 
-// loseShed reports the keys whose writes Shed has dropped as lost.
+// loseShed calls the Lost callback for keys whose writes were dropped by Shed.
 func (r *Replay) loseShed(keys []*replayed) {
 	for _, k := range keys {
 		if r.keys[k.Name] == k {
@@ -148,7 +148,7 @@ func (r *Replay) Shed() {
 	}
 }
 
-// DropReplaced abandons the keys that the next Round is already known to abandon.
+// DropReplaced abandons the keys whose backlog was dropped or cannot be replayed, without waiting for the next Round.
 func (r *Replay) DropReplaced() {
 	r.mu.Lock()
 	backlog, shed := r.backlog, r.shed
@@ -234,7 +234,7 @@ func (r *Replay) snapshot(ctx context.Context, s Servers, keys []*replayed) erro
 		s.To.Word([]byte(k.Name))
 		s.To.Word([]byte("0"))
 		for part := range slices.Chunk(payload, textBytes) {
-			if s.To.Raw(part); len(part) < textBytes || s.Mark == "" { // a foreign target's requests are checked as a whole
+			if s.To.Raw(part); len(part) < textBytes || s.Mark == "" { // requests to an external target are validated whole, so they are not streamed
 				continue
 			}
 			if err := s.To.Send(ctx); err != nil {

@@ -21,7 +21,8 @@ type Servers struct {
 	Reach func(ctx context.Context, offset int64) error
 	// Pace is called with the bytes of every chunk, and applies the rate limit.
 	Pace func(ctx context.Context, bytes int64) error
-	// Age is IDLETIME or FREQ if snapshots must preserve it.
+	// Age is the OBJECT subcommand, IDLETIME or FREQ, whose value is preserved when a key is restored. If it is empty, neither is
+	// preserved.
 	Age string
 	// Fits, if set, returns an error if the target does not accept an argument of this size.
 	Fits func(size int64) error
@@ -36,7 +37,7 @@ type Servers struct {
 // limit lowers the size of a read to ReadBytes.
 func (s Servers) limit(bytes int64) int64 { return min(bytes, cmp.Or(s.ReadBytes, bytes)) }
 
-// fits adds ErrRejected to the result of Fits.
+// fits calls Fits and wraps its error in ErrRejected.
 func (s Servers) fits(size int64) error {
 	if s.Fits == nil {
 		return nil
@@ -75,7 +76,7 @@ func exchange(ctx context.Context, at *pipeline.Conn) ([][]byte, error) {
 	return replies, firstError(at, replies)
 }
 
-// write is like exchange for marked writes to the target.
+// write is like exchange, but sends the requests to the target in transactions that also write the marker key.
 func (s Servers) write(ctx context.Context) ([][]byte, error) {
 	replies, err := s.To.DoMarked(ctx, s.Mark)
 	if err != nil {
@@ -129,8 +130,8 @@ func exec(ctx context.Context, at *pipeline.Conn) ([][]byte, error) {
 	return results, nil
 }
 
-// atOffset runs the reads that queue adds in one transaction of the source. It returns their replies and replication offset,
-// once all earlier writes have been reported. It may call queue repeatedly.
+// atOffset runs the reads added by the queue callback in one transaction on the source. It returns their replies and replication
+// offset, once all earlier writes have been reported. The callback may run more than once.
 func (s Servers) atOffset(ctx context.Context, queue func()) (offset int64, replies [][]byte, err error) {
 	s.From.Add("MULTI")
 	s.From.Add("INFO", "replication")
@@ -158,7 +159,8 @@ func (s Servers) atOffset(ctx context.Context, queue func()) (offset int64, repl
 	return offset, replies[1:], s.Reach(ctx, offset)
 }
 
-// pipelineTries is generous, since a server runs a pipeline without interruption if it arrives in one piece.
+// pipelineTries is the number of attempts to run a pipeline with no write in between. It is generous, since a server does not
+// interrupt a pipeline that arrives in one piece.
 const pipelineTries = 20
 
 func offsetOf(info []byte) string { return resp.ParseInfo(parsed(info).Text())["master_repl_offset"] }

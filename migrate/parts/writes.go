@@ -19,7 +19,8 @@ type write struct {
 	args   []string
 	// lost is the reason why the command cannot be replayed, in which case args is empty.
 	lost error
-	// joint is true if the result depends on all keys. pop, if set, is a command with the same effect on the first key alone.
+	// joint is true if the command's result depends on all of its keys. pop, if set, is a single-key command with the same effect
+	// on the first key.
 	joint bool
 	pop   string
 	// idmp is the IDMP or IDMPAUTO option that was removed from an XADD, whose ID is args[id].
@@ -38,7 +39,7 @@ func (w write) size() (bytes int) {
 
 func (w write) cost() int64 { return commandCost + int64(w.size()+16*len(w.args)) }
 
-// destinations lists the commands that overwrite one key and only read the others, with that key's index among the keys.
+// destinations maps each command that overwrites one key and only reads the others to the index of the overwritten key.
 var destinations = map[string]int{
 	"sunionstore": 0, "sinterstore": 0, "sdiffstore": 0, "zunionstore": 0, "zinterstore": 0, "zdiffstore": 0,
 	"zrangestore": 0, "geosearchstore": 0, "pfmerge": 0, "bitop": 0, "copy": 1, "sort": 1, "georadius": 1, "georadiusbymember": 1,
@@ -118,7 +119,7 @@ func texts(args [][]byte) []string {
 	return all
 }
 
-// streamOptions removes the options of XADD and XTRIM that a server accepts in their replicated form only from its master.
+// streamOptions removes the replicated XADD and XTRIM options that a server accepts only from its master.
 func (w *write) streamOptions() {
 	for w.id = 2; w.id < len(w.args); {
 		rest, drop := w.args[w.id:], 0
@@ -147,7 +148,8 @@ func (w *write) streamOptions() {
 }
 
 // recordIdempotent adds an XIDMPRECORD after each idempotent XADD. The ID that IDMPAUTO derives from the fields is neither
-// replicated nor specified, so the target computes it in a temporary stream, whose DUMP contains it after the producer's name.
+// replicated nor documented. To obtain it, the entry is added to a temporary stream on the target, and the ID is read from that
+// stream's DUMP payload, after the producer's name.
 func recordIdempotent(ctx context.Context, s Servers, batch []write) ([]write, error) {
 	const scratch, producer, idBytes = fence.Prefix + "idmp", "codis-producer", 16
 	for _, w := range batch {

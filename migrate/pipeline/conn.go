@@ -17,13 +17,13 @@ import (
 
 // Conn is a pipelined connection for one goroutine at a time. It is unusable after an error from Do.
 type Conn struct {
-	mu      sync.Mutex // held during an exchange, for KeepAlive
+	mu      sync.Mutex // held during a request, to exclude KeepAlive
 	partial bool       // Send has written an incomplete request
 	client  *resp.Client
 	stop    func() // stops the goroutine of KeepOpen
 
 	out    []byte
-	queued int // requests in out
+	queued int // number of requests in the out buffer
 	cuts   []cut
 	db     int
 
@@ -126,7 +126,7 @@ func (c *Conn) Do(ctx context.Context) ([][]byte, error) {
 // ErrUnmarked is returned, wrapped, by DoMarked when the marker key does not exist.
 var ErrUnmarked = errors.New("it was flushed during the operation")
 
-// cut is a transaction boundary between two requests in out.
+// cut is a transaction boundary between two requests in the output buffer.
 type cut struct{ bytes, queued int }
 
 // Cut starts a new transaction within the next DoMarked. Short transactions let the server serve other clients in between.

@@ -92,7 +92,7 @@ func compareUnmarked(a, b Copy) (order Order, proven bool) {
 // span bounds the offset at which a copy's writes end. It counts only commands that change data.
 type span struct {
 	least, most, estimate int64
-	// doubt is how much of the estimate may consist of expiries after the restart.
+	// doubt is the part of the estimate, in bytes, that may be due to keys expiring after the restart.
 	doubt        int64
 	known, byAOF bool
 }
@@ -102,7 +102,8 @@ func (c Copy) end(h *Heartbeat) span {
 	then, sampled := h.AOFs[c.Addr]
 	if growth, ok := c.AOF.since(then); sampled && ok {
 		at := then.Offset + growth - c.Expired*leastDel
-		// The data that the server had not yet received when it was sampled may include commands that no AOF stores.
+		// The upper bound adds the server's lag when it was sampled, because that part of the stream may include commands that no
+		// AOF stores.
 		s := span{least: at - selectSize, most: at + max(0, h.Offset-then.Offset), estimate: at, known: true, byAOF: true}
 		if c.Expired > 0 {
 			s.least, s.doubt = h.Offset, c.Expired*(longDel-leastDel)
@@ -142,11 +143,11 @@ func compareEnds(a, b Copy, h *Heartbeat) (order Order, proven bool) {
 		estimate = cmp.Compare(x.estimate, y.estimate)
 		ahead, behind := sorted(x, y)
 		if ahead.estimate-ahead.doubt <= behind.estimate && !behind.idle(h) {
-			// The lead may consist only of expiries. If the key counts are equal, prefer the file with fewer expiries.
+			// One AOF may be longer only because of expiries. If the key counts are equal, prefer the file with fewer expiries.
 			return orderOf(cmp.Or(keys, cmp.Compare(y.doubt, x.doubt), estimate)), false
 		}
 		if h.Noisy && keys == 0 && behind.byAOF && !ahead.byAOF {
-			return behind.yieldIfIdle(h, orderOf(estimate)), false // the lead may consist only of non-write commands
+			return behind.yieldIfIdle(h, orderOf(estimate)), false // the difference in offsets may be due only to non-write commands
 		}
 	}
 	if keys != 0 && keys != estimate {
@@ -162,8 +163,8 @@ func sorted(x, y span) (ahead, behind span) {
 	return x, y
 }
 
-// yieldIfIdle returns preferred if s ends at the heartbeat, and Unknown otherwise. Only then is it safe to prefer a copy that
-// cannot be measured, such as a rewritten AOF.
+// yieldIfIdle returns the preferred order if s has no writes after the heartbeat, and Unknown otherwise. Only in the first case is
+// it safe to prefer a copy whose position is unknown, such as a rewritten AOF.
 func (s span) yieldIfIdle(h *Heartbeat, preferred Order) Order {
 	if s.idle(h) {
 		return preferred
@@ -174,7 +175,7 @@ func (s span) yieldIfIdle(h *Heartbeat, preferred Order) Order {
 // idle reports whether the copy appears to contain no writes after the heartbeat.
 func (s span) idle(h *Heartbeat) bool { return s.estimate <= h.Offset+h.size()+PingSize }
 
-// Lacks reports whether a copy ends before the writes that preceded a heartbeat.
+// Lacks reports whether the copy is missing writes that were made before the heartbeat.
 func (c Copy) Lacks(h Heartbeat) bool {
 	const overhead = 64 // a PING and a REPLCONF GETACK may follow the last write
 	own := c.Heartbeat

@@ -80,7 +80,7 @@ func (f *AOF) since(then AOF) (growth int64, ok bool) {
 	if f == nil {
 		return 0, false
 	}
-	if then.Base == 0 && f.Base <= emptyBase { // a new server counts its empty base file only after a restart
+	if then.Base == 0 && f.Base <= emptyBase { // a new server includes its empty base file in the AOF size only after a restart
 		then.Size, then.Base = then.Size+f.Base, f.Base
 	}
 	return f.Size - then.Size, f.Size >= then.Size && f.Base <= then.Base
@@ -95,7 +95,7 @@ func ParseHeartbeat(value string) *Heartbeat {
 	return &h
 }
 
-// NoisySince reports whether the stream has grown clearly more than an AOF since an earlier heartbeat.
+// NoisySince reports whether the replication stream has grown significantly more than an AOF since an earlier heartbeat.
 func (h Heartbeat) NoisySince(earlier Heartbeat) bool {
 	const occasional = 256
 	for addr, file := range h.AOFs {

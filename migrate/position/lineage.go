@@ -26,7 +26,7 @@ type Lineage struct {
 	Heartbeat *Heartbeat
 }
 
-// Continue returns the Past field for the heartbeat that succeeds h under replID. h may be nil.
+// Continue returns the value of Heartbeat.Past for the next heartbeat, which is written under replID. h may be nil.
 func (h *Heartbeat) Continue(replID string) []Point {
 	if h == nil {
 		return nil
@@ -67,13 +67,13 @@ func (l Lineage) Contains(c Copy) bool {
 	if h == nil {
 		return false
 	}
-	if c.Promoted > h.Epoch { // the copy's master had not written a heartbeat yet, so it must be the running one
+	if c.Promoted > h.Epoch { // the copy's master wrote no heartbeat after its promotion, so only that same master is known to contain it
 		return c.Promoted == l.Promoted && Lineage{Exact: l.Exact}.Has(Point{h.ReplID, h.Offset})
 	}
 	if slices.ContainsFunc(l.heartbeats(), func(later Point) bool { return later.ReplID == h.ReplID && later.Offset > h.Offset }) {
-		return true // the copy ends before that heartbeat
+		return true // the server has a later heartbeat that the copy lacks
 	}
-	c.Expired = 0 // the size of the expiries is only an estimate
+	c.Expired = 0 // do not subtract expiries, whose size is only an estimate
 	end := c.end(h)
 	return end.known && end.most <= h.Offset+h.size()+PingSize && l.Has(Point{h.ReplID, h.Offset})
 }

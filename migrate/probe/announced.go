@@ -42,8 +42,8 @@ func Announced(g topology.Group, seen map[string]Health) map[string]string {
 	return names
 }
 
-// hasPortOf reports whether a master may list this replica with the port of addr. That is the port in its INFO or, if it replicates
-// over a separate TLS port, the one that nodes connect to.
+// hasPortOf reports whether the master might list this replica under the port of addr. A replica is listed under the port in its
+// INFO or, if it replicates over a separate TLS port, under the port that nodes connect to.
 func (h Health) hasPortOf(addr string) bool {
 	_, port, _ := net.SplitHostPort(addr)
 	_, own := h.announced()

@@ -29,7 +29,7 @@ const (
 	commandBytes = 64
 )
 
-// querySlowLog returns the slowest command that a server finished after since, when it became unresponsive.
+// querySlowLog returns the slowest command that a server has finished since it became unresponsive.
 func (w *watch) querySlowLog(ctx context.Context, since time.Time) Blocked {
 	r, err := w.conn.Do(ctx, "SLOWLOG", "GET", slowest)
 	if err != nil {

@@ -71,8 +71,8 @@ type Health struct {
 	State State
 	// Since is when the server entered State.
 	Since time.Time
-	// AliveAt is the time of the last reply. At is when the last successful INFO was sent, so Replication is at least that recent.
-	// Both are zero before the first reply.
+	// AliveAt is the time of the last reply. The At field is when the last successful INFO was sent, so Replication is at least
+	// that recent. Both are zero before the first reply.
 	AliveAt, At time.Time
 	// RTT is the round-trip time of the last successful probe.
 	RTT time.Duration
@@ -98,12 +98,12 @@ type Health struct {
 	Followers []string
 	// Marks were recorded while the server was a master, oldest first. The slice must not be modified.
 	Marks []Mark
-	// asReplica is the mark from the last probe that found a replica.
+	// asReplica is the Mark from the last probe that found the server in the replica role.
 	asReplica Mark
 	// suspended is how long this node itself was suspended since AliveAt. It does not count as downtime.
 	suspended time.Duration
-	// coveredFrom is the earliest time to which the first failed probe applies. A server that is probed rarely may have been alive
-	// long after AliveAt.
+	// coveredFrom is the earliest time from which downtime is counted. A server that is probed rarely may have been alive long
+	// after AliveAt.
 	coveredFrom time.Time
 	// Follows is the configured address of the master whose replication ID this replica has. It is empty unless exactly one probed
 	// master has that ID. Unlike MasterAddr, it can be compared with a group's master.
@@ -192,11 +192,11 @@ func (h Health) FreshReplica(master string, maxLag int64) bool {
 type observation struct {
 	at  time.Time
 	rtt time.Duration
-	// coveredFrom is one interval before the probe; see Health.
+	// coveredFrom is one probe interval before this probe; see Health.coveredFrom.
 	coveredFrom time.Time
 	// suspended is how long this node was suspended while it waited for a reply.
 	suspended time.Duration
-	// blocked is the command that is blocking the server, or did until now.
+	// blocked is the command that is blocking the server or has just finished doing so.
 	blocked Blocked
 	// contact is the outcome of the connection attempt if there was no reply.
 	contact Contact
@@ -333,11 +333,13 @@ type Mark struct {
 	Acknowledged uint64 `json:"acknowledged"`
 }
 
-// maxMarks is the number of marks kept per replication ID, and thus how many probes a replica may lag for a bound to be known.
+// maxMarks is the number of marks kept per replication ID. If a replica lags by more probes than this, the write loss cannot be
+// bounded.
 const maxMarks = 16
 
-// withMark records a mark. The marks for a new replication ID start with one from before the promotion, if possible, because a
-// replica acknowledges no writes. Those for the previous ID are kept, because a restart changes the ID before the loss is computed.
+// withMark records a Mark. If possible, the marks for a new replication ID start with one taken before the promotion, which is
+// valid because a replica acknowledges no writes. Marks for the previous ID are kept, because a restart changes the ID before the
+// loss is computed.
 func (h Health) withMark(o observation) Health {
 	if h.ReplID == "" {
 		return h

@@ -77,7 +77,7 @@ func TestHealthKeepsFacts(t *testing.T) {
 	}
 }
 
-// TestLateReply checks that a late reply dates the role to the request, and liveness to the reply.
+// TestLateReply checks that for a slow reply, the role is timestamped with the request time and liveness with the reply time.
 func TestLateReply(t *testing.T) {
 	h := Health{}.after(observation{at: at(3), rtt: 2 * time.Second, state: StateUp, replication: &redis.Replication{Role: redis.RoleReplica}}, 2, Patience{})
 	if !h.At.Equal(at(1)) || !h.AliveAt.Equal(at(3)) {

@@ -97,8 +97,8 @@ func (p *Prober) SetServers(targets []redis.Target) {
 	notify(p.changed)
 }
 
-// Servers that this node does not depend on are probed only once per slowFactor intervals, except for shownFor after a call to
-// Show.
+// Servers that this node does not depend on are probed only once every slowFactor intervals. A call to Show restores the full rate
+// for the duration shownFor.
 const (
 	slowFactor = 10
 	shownFor   = 10 * time.Second
@@ -222,8 +222,8 @@ func (p *Prober) report(w *watch, o observation) Health {
 	return w.health
 }
 
-// publish creates snapshots: at most one per PublishEvery after a state change, and one per ten such periods for offsets and
-// metrics.
+// publish creates snapshots: at most one per PublishEvery for state changes, and a tenth as often if only offsets and metrics have
+// changed.
 func (p *Prober) publish() {
 	period := 10 * p.cfg.PublishEvery
 	metrics := time.NewTimer(0)

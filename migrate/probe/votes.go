@@ -26,15 +26,15 @@ type Poll struct {
 	Votes []Vote
 }
 
-// suspectFactor limits how long, in multiples of down-after, a voter that lost most masters simultaneously is ignored as probably
-// partitioned. No condition may leave a group without a master forever (SAFETY F7).
+// suspectFactor limits how long a voter is ignored as probably partitioned after it loses contact with most masters at once. The
+// unit is the down-after setting. Without a limit, a group could stay without a master forever (SAFETY F7).
 const suspectFactor = 10
 
 // Judgment is the result of Poll.Judge for one server.
 type Judgment struct {
 	// Down reports that a majority of all voters cannot reach the server, or that it refuses connections from all of them.
 	Down bool
-	// Say is the number of voters that report the server down, and Needed the size of a majority.
+	// Say is the number of voters that report the server down. Needed is the size of a majority.
 	Say, Needed int
 	// Suspect lists the voters that are ignored because they lost most masters simultaneously and may be partitioned.
 	Suspect []string
@@ -87,8 +87,8 @@ func (v Vote) of(addr string) Down {
 	return Down{}
 }
 
-// suspect reports whether this voter has recently lost contact with most masters, and with more than one. Half of down-after
-// suffices, because simultaneous failures are not detected at the same moment.
+// suspect reports whether this voter has recently lost contact with most masters, and with at least two. A master counts as lost
+// after half of down-after, because simultaneous failures are not detected at the same moment.
 func (v Vote) suspect(masters []string, downAfter time.Duration) bool {
 	unreachable := 0
 	for _, addr := range masters {
@@ -130,8 +130,8 @@ func (p Patience) timeoutFor(c Contact) time.Duration {
 	return p.Down
 }
 
-// refusalGrace is how long every voter may get "connection refused" before the server counts as down. It is enough for an immediate
-// restart.
+// refusalGrace returns how long a server may refuse connections from all voters before it counts as down. It leaves time for an
+// immediate restart.
 func (p Patience) refusalGrace() time.Duration { return p.Down / 2 }
 
 // Down describes a server that a node cannot reach.
@@ -150,7 +150,7 @@ func (d Down) downtime() time.Duration { return time.Duration(d.MS) * time.Milli
 // maxDown is the maximum number of servers in a report. Those with the longest downtime are kept.
 const maxDown = 300
 
-// Silent returns the servers that have been unreachable for atLeast or longer. It is pure.
+// Silent returns the servers that have been unreachable for at least the given duration. It is pure.
 func Silent(seen map[string]Health, now time.Time, atLeast time.Duration) []Down {
 	var list []Down
 	for addr, h := range seen {
@@ -162,8 +162,9 @@ func Silent(seen map[string]Health, now time.Time, atLeast time.Duration) []Down
 	return list[:min(len(list), maxDown)]
 }
 
-// WatchDown calls crossed whenever a server exceeds a failure timeout on this node, or recovers afterwards. It calls timeouts
-// before each check. Both run on the caller's goroutine. It returns when ctx is done.
+// WatchDown runs until ctx is done. It invokes the crossed callback whenever a server's downtime exceeds a failure timeout, and
+// again when that server recovers. The timeouts callback supplies the current limits before each check. Both callbacks run on the
+// caller's goroutine.
 func (p *Prober) WatchDown(ctx context.Context, timeouts func() Patience, crossed func()) {
 	changed, cancel := p.Subscribe()
 	defer cancel()

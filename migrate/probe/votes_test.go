@@ -55,7 +55,8 @@ func TestMajorityDecidesThatServerIsDown(t *testing.T) {
 	}
 }
 
-// TestJudgeByContact checks that a server that accepts connections gets more time, and one that refuses all voters less.
+// TestJudgeByContact checks that the timeout is longer for a server that accepts connections, and shorter for one that refuses all
+// voters.
 func TestJudgeByContact(t *testing.T) {
 	t.Parallel()
 	timeouts := Patience{Down: 3 * time.Second, Busy: 15 * time.Second}

@@ -32,7 +32,7 @@ type watch struct {
 	fresh bool // the run ID has not been read on conn yet
 	// capable reports whether the capabilities have been read on conn.
 	capable bool
-	probes  int // sent on conn
+	probes  int // number of probes sent on conn
 	// uncounted reports that the key count has not been read on conn yet.
 	uncounted bool
 	// master reports whether the last probe found a master.
@@ -182,7 +182,7 @@ func (w *watch) try(ctx context.Context) observation {
 		caps, err := redis.AskCapabilities(ctx, w.conn)
 		if err != nil {
 			w.disconnect()
-			return o // the server is up regardless
+			return o // the probe itself succeeded, so the server is still up
 		}
 		o.capabilities, w.capable = &caps, true
 	}
@@ -248,7 +248,7 @@ func contactOf(err error) Contact {
 func stateOf(addr string, err error) (State, error) {
 	reason := redis.Explain(addr, err)
 	if errors.Is(err, secure.ErrCertificate) || errors.Is(err, secure.ErrPlain) || secure.Refused(err) {
-		return StateDenied, reason // a failover would not fix this
+		return StateDenied, reason // a TLS misconfiguration, which a failover would not fix
 	}
 	if se := (*resp.ServerError)(nil); !errors.As(err, &se) {
 		return StateUnknown, reason
@@ -263,7 +263,7 @@ func stateOf(addr string, err error) (State, error) {
 	}
 }
 
-// fullProbeEvery is the number of probes between two that also read the server's load and send PING.
+// fullProbeEvery is the interval, counted in probes, at which a probe also reads the server's load and sends PING.
 const fullProbeEvery = 5
 
 // capabilitiesEvery is the number of probes after which the capabilities are read again, because the configuration may have
@@ -285,7 +285,7 @@ func (w *watch) queries() []query {
 	if full {
 		q = []query{{[]string{"INFO"}, (*observation).readAll}, {fence.CountPermanent(), (*observation).readReserved}}
 	} else if !w.master {
-		q[0].args = []string{"INFO"} // for Replication.Rejected
+		q[0].args = []string{"INFO"} // Replication.Rejected needs the full INFO output
 	}
 	if !w.steady || w.probes%fullProbeEvery == 0 {
 		q = append(q, query{[]string{"PING"}, (*observation).readPing})

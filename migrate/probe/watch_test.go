@@ -36,7 +36,7 @@ func TestProberReplicas(t *testing.T) {
 	if h := p.Snapshot()[m.Addr]; h.State != probe.StateUp || h.Role != redis.RoleMaster || h.LagBytes != 0 {
 		t.Errorf("got %+v", h)
 	}
-	// Its master is not probed, so its lag is unknown.
+	// This replica's master is not probed, so the lag is unknown.
 	if h := probetest.WaitState(t, p, stray.Addr, probe.StateUp); !h.LinkUp || h.Follows != "" || h.LagBytes != probe.LagUnknown {
 		t.Errorf("got %+v", h)
 	}

@@ -31,7 +31,7 @@ const (
 	checksumSize = 8
 	footerSize   = 2 + checksumSize // a DUMP payload ends with the version and checksum
 	endMarker    = 0xff
-	// invalidType is not the type of any value.
+	// invalidType is an RDB type byte that no value type uses.
 	invalidType = 200
 )
 

@@ -145,7 +145,7 @@ type Denied struct {
 // UserRule is the ACL command that creates a user with every permission that the cluster needs.
 const UserRule = "ACL SETUSER codis on >PASSWORD ~* &* +@all"
 
-// needs lists the required commands that an ACL may forbid. GroupKey represents all reserved keys.
+// needs lists the required commands that an ACL may forbid. GroupKey stands in for all reserved keys.
 var needs = []struct {
 	use  Use
 	args []string
@@ -254,7 +254,7 @@ func forbidden(r resp.Reply) (key, denied bool) {
 	return strings.Contains(se.Text, " key"), true
 }
 
-// Lacks returns the ACL rules that are missing for a use, or "" if none are.
+// Lacks returns the ACL rules that are missing for a feature, or "" if none are.
 func (c Capabilities) Lacks(use Use) string {
 	var commands []string
 	keys := ""

@@ -250,7 +250,7 @@ func ParseFacts(addr string, info resp.Info) Facts {
 	}
 	f.readMemory(info)
 	f.VolatileKeys = sum(keyspaceField(info, "expires"))
-	f.VolatileHashes = sum(keyspaceField(info, "subexpiry")) + sum(keyspaceField(info, "keys_with_volatile_items")) // Redis, Valkey
+	f.VolatileHashes = sum(keyspaceField(info, "subexpiry")) + sum(keyspaceField(info, "keys_with_volatile_items")) // Redis and Valkey use different field names
 	return f
 }
 

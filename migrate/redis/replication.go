@@ -35,8 +35,8 @@ type Replication struct {
 	LinkDownFor time.Duration
 	NeverUp     bool
 	// Syncing is true if a full resynchronization is requested or in progress. A replica with a wrong masterauth retries endlessly
-	// and reports this between attempts. SyncRead and SyncTotal measure the transfer in bytes and are 0 if unknown, as the total is
-	// for a diskless transfer.
+	// and reports this between attempts. SyncRead and SyncTotal measure the transfer in bytes and are 0 if unknown; a diskless
+	// transfer has no known total.
 	Syncing             bool
 	SyncRead, SyncTotal int64
 	// Replicas is the number of connected replicas.
@@ -110,7 +110,7 @@ func replicaAddrs(info resp.Info, keep func(fields map[string]string) bool) []st
 	return list
 }
 
-// neverUp is a downtime in seconds that no real link reaches. For a link that was never up, servers before 7.0 report the time
+// neverUp is the downtime in seconds that marks a link as never having been up. For such a link, servers before 7.0 report the time
 // since 1970, and newer ones report -1.
 const neverUp = 1_000_000_000
 

@@ -30,9 +30,9 @@ func position(ctx context.Context, c *resp.Client) (streamPosition, error) {
 	return p, nil
 }
 
-// delaySync makes the server wait a few seconds before it starts a full synchronization, as it does by default since Redis 7.0. An
-// unwanted request is cancelled within that delay. The returned function restores the settings. A server that denies CONFIG SET may
-// fork needlessly.
+// delaySync makes the server wait a few seconds before it starts a full synchronization, as it does by default since Redis 7.0.
+// That leaves time to cancel an unwanted one. The returned function restores the settings. A server that denies CONFIG SET may fork
+// needlessly.
 func delaySync(ctx context.Context, c *resp.Client) (restore func(), err error) {
 	was := [][]string{}
 	undo := func() {

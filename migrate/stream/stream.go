@@ -55,9 +55,9 @@ type Follower struct {
 	found  bool          // the stream has selected a database
 }
 
-// maxTries limits the PSYNC attempts for offsets that have already left the backlog. In that case the server does not reply until
-// it starts a full synchronization, seconds later, so a timeout counts as an overrun. The timeout doubles from firstTimeout to
-// maxTimeout.
+// maxTries limits the PSYNC attempts when the requested offset has already left the backlog. In that case the server does not reply
+// until it starts a full synchronization, seconds later, so a timeout is treated as a backlog overrun. The timeout doubles from
+// firstTimeout to maxTimeout.
 const (
 	maxTries     = 20
 	firstTimeout = 50 * time.Millisecond
@@ -297,7 +297,7 @@ func (f *Follower) keepAlive(ctx context.Context, every time.Duration) {
 			return
 		case <-t.C:
 			if _, err := f.conn.Write(resp.AppendCommandStrings(nil, "REPLCONF", "ACK", "0")); err != nil {
-				return // read reports the failure
+				return // the read goroutine reports the failure
 			}
 		}
 	}

@@ -68,8 +68,8 @@ func New[K comparable](cfg Config) *Runner[K] {
 }
 
 // Run calls decide immediately, and again whenever a channel receives a value, a task finishes, a delay expires or Tick elapses.
-// decide runs on the calling goroutine and calls Start for each task that should run. Run returns once ctx is done and all tasks
-// have finished.
+// The decide callback runs on the calling goroutine and calls Start for each task that should run. Run returns once ctx is done and
+// all tasks have finished.
 func (r *Runner[K]) Run(ctx context.Context, decide func(ctx context.Context), changed ...<-chan struct{}) {
 	defer r.work.Wait()
 	for _, ch := range changed {

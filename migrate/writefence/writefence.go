@@ -53,8 +53,8 @@ func Prepare(ctx context.Context, t redis.Target) (*Fence, error) {
 	return nil, fmt.Errorf("cannot block writes on %s: %w", t.Addr, ErrUnsupported)
 }
 
-// WasRaised reports whether an earlier run had left the server fenced. Lift keeps such a fence,
-// because clients may have switched to the target since.
+// WasRaised reports whether an earlier run left the server fenced. Lift does not remove such a fence, because clients may already
+// have switched to the target.
 func (f *Fence) WasRaised() bool { return f.replicas == tooMany }
 
 // Raise blocks writes and verifies the result. Call Lift if it fails.

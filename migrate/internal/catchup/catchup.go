@@ -17,7 +17,7 @@ import (
 var (
 	// ErrAgain means that writes were missed, so that all keys must be copied again.
 	ErrAgain = errors.New("the copy must be restarted")
-	// ErrBusy means that the rounds do not shrink, but would with fewer keys.
+	// ErrBusy means that the copy cannot catch up with client writes, but could with a smaller batch of keys.
 	ErrBusy = errors.New("keys are written as fast as they are copied")
 	// ErrLater means that the remaining work does not fit into this pause.
 	ErrLater = errors.New("not ready for the cutover")
@@ -25,7 +25,7 @@ var (
 	ErrRetry = errors.New("the round must be repeated")
 )
 
-// Costs are in the unit of parts.Key.Cost: a million takes about 5 ms.
+// The following costs use the unit of parts.Key.Cost; one million units take about 5 ms.
 const (
 	// KeyCost is the cost of copying a small key.
 	KeyCost = 1 << 10
@@ -39,9 +39,10 @@ const (
 	RetryDelay = 200 * time.Millisecond
 	// MaxStalls is the number of rounds that may make no progress.
 	MaxStalls = 8
-	// ShortRound is the duration up to which stalled rounds raise the budget instead of returning ErrBusy.
+	// ShortRound is the longest round for which Converge responds to a stall by raising the budget instead of returning ErrBusy.
 	ShortRound = 20 * time.Millisecond
-	// SlowRound is the duration from which two stalled rounds return ErrBusy. Under a rate limit, each can take as long as the first pass.
+	// SlowRound is the round duration above which Converge returns ErrBusy after only two stalls. Under a rate limit, each round
+	// can take as long as the first pass.
 	SlowRound = 2 * time.Second
 )
 
@@ -72,7 +73,7 @@ func (round Round) Run(ctx context.Context) (Result, error) {
 type Loop struct {
 	// Budget is the work that may be left for the pause. Converge raises it if the rounds stop shrinking above it.
 	Budget int64
-	// Explain is called before Converge gives a slow round that blames ErrBusy a second chance.
+	// Explain receives the reason when a slow round stalls for the first time. A second such round fails with ErrBusy.
 	Explain func(reason string)
 }
 
@@ -98,7 +99,7 @@ func (l *Loop) Converge(ctx context.Context, round Round) error {
 		if least = min(least, cost); stalls <= MaxStalls || r.Cost < cost/2 && stalls <= 2*MaxStalls {
 			continue
 		}
-		// The rounds do not shrink, so the alternatives are fewer keys and a longer pause.
+		// The rounds are not shrinking, so either the caller must copy fewer keys or the pause must be longer.
 		if cost > MaxBudget || busy && time.Since(began) > ShortRound {
 			return r.Blame
 		}
@@ -107,8 +108,8 @@ func (l *Loop) Converge(ctx context.Context, round Round) error {
 	}
 }
 
-// Drain runs rounds while writes are paused, until nothing is pending. It returns ErrLater if a round that leaves work ends after
-// the deadline, unless that is zero.
+// Drain runs rounds while writes are paused, until nothing is pending. It returns ErrLater if work remains after the deadline. A
+// zero deadline means no limit.
 func Drain(ctx context.Context, deadline time.Time, round Round) error {
 	for {
 		if r, err := round.Run(ctx); err != nil || r.Pending == 0 {

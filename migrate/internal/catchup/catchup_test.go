@@ -12,7 +12,7 @@ func TestConvergeStopsOrRaisesTheBudget(t *testing.T) {
 	const large = 4 * MinBudget
 	errKey := errors.New("one key is too busy")
 	for name, tc := range map[string]struct {
-		costs       []int64 // the last one repeats; 0 returns ErrRetry
+		costs       []int64 // cost per round; the last repeats, and 0 yields ErrRetry
 		took        time.Duration
 		blame, want error
 		rounds      int

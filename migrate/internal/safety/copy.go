@@ -78,9 +78,9 @@ type Fork struct {
 	Exists bool
 	// Forced means that an operator forced the promotion.
 	Forced bool
-	// Incomparable means that the offsets of the promoted server did not describe its data.
+	// Incomparable means that the promoted server's replication offset did not reflect its data.
 	Incomparable bool
-	// Measured means that Writes and Bytes were read from its backlog. Writes excludes deletions.
+	// Measured means that Writes and Bytes were read from the former master's backlog. Writes excludes deletions.
 	Measured      bool
 	Writes, Bytes int64
 }

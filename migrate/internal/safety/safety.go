@@ -22,7 +22,7 @@ const (
 	Resync
 	// Detach removes Addr from the group.
 	Detach
-	// Stop shuts Addr down for a restart.
+	// Stop shuts down the server at Addr for a restart.
 	Stop
 	// DeleteDirectory deletes the files of a server that has left the group.
 	DeleteDirectory
@@ -44,7 +44,7 @@ type Step struct {
 	Full bool
 	// Replicas is the number of other replicas that must have all data on disk after Detach or Stop.
 	Replicas int
-	// Durable requires a complete AOF of the server that is the master afterwards.
+	// Durable requires that the server which is the master after the step has a complete AOF.
 	Durable bool
 	// Since is the epoch at which the server left the group, for DeleteDirectory, or at which the batch started, for
 	// DeleteMigrated.
@@ -61,7 +61,7 @@ type Verdict struct {
 	Lost []Copy
 	// Keep means that the data which the step overwrites or deletes may exist nowhere else.
 	Keep bool
-	// Dispensable means that the step may proceed even if that data cannot be kept.
+	// Dispensable means that the step may proceed even if the overwritten data cannot be backed up.
 	Dispensable bool
 }
 
@@ -77,7 +77,7 @@ var (
 	ErrBehind = errors.New("other replicas are missing or not caught up")
 )
 
-// smallLoss is the largest measured loss, in bytes of replication stream, that does not wait for an operator.
+// smallLoss is the largest measured loss, in bytes of replication stream, that is accepted without an operator's approval.
 const smallLoss = 1 << 20
 
 // Check returns which copies remain after a step, what would be lost, and whether the step may proceed.
@@ -141,7 +141,7 @@ func (g Group) promote(v *Verdict, s Step, candidate Copy) {
 		} else if s.Optional && v.Refusal == nil {
 			v.Refusal = fmt.Errorf("%s could not replicate from %s: %w", c.Addr, s.Addr, errors.Join(c.Err, c.incompatibility(candidate)))
 		}
-		// A switchover waits for the candidate to catch up.
+		// Only a forced promotion loses writes; a switchover waits for the candidate to catch up.
 		if s.Force && !c.holdsNothing() && (c.Err != nil || candidate.Diverged || !candidate.Lineage.Contains(c.At)) {
 			v.Lost = append(v.Lost, c)
 		}
@@ -159,7 +159,7 @@ func (g Group) resync(v *Verdict, s Step, c Copy) {
 		v.Refusal = c.Err
 	case c.Foreign != nil && !s.Force:
 		v.Refusal = fmt.Errorf("server %s: %w: it has %s", c.Addr, ErrForeign, c.Foreign.Whose)
-	case (s.Full || !c.Resumes) && !c.loads(master): // it would discard its data, fail to load the master's, and repeat that forever
+	case (s.Full || !c.Resumes) && !c.loads(master): // the replica would discard its data, fail to load the master's snapshot, and retry forever
 		v.Refusal = c.incompatibility(master)
 	}
 }
