@@ -133,3 +133,16 @@ func TestSlowStepDelaysOnlyItsGroup(t *testing.T) {
 		t.Errorf("got %+v, want no rebalance while a step is running", steps)
 	}
 }
+
+func TestRemovedNodeKeepsClusterUnsettled(t *testing.T) {
+	v := pair()
+	v.State.Fleet.Replicas, v.State.Fleet.Servers = 0, v.State.Fleet.Servers[:1]
+	v.Reports["a"].Servers["a"] = supervisor.Status{PID: 7, RunID: "a"}
+	if !v.Settled() {
+		t.Fatal("a complete cluster is not settled")
+	}
+	v.State.Fleet.Servers = append(v.State.Fleet.Servers, topology.ManagedServer{ID: "x", Node: "x", Addr: "x:1", Group: 1, Phase: topology.ServerDetached})
+	if v.Settled() {
+		t.Error("settled while a removed node still has a server")
+	}
+}

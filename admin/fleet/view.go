@@ -249,8 +249,11 @@ func (v View) needed(m topology.ManagedServer, drains map[string]topology.Drain)
 
 // Settled reports whether the managed servers match the layout and no task is running.
 func (v View) Settled() bool {
-	unsupervised := func(m topology.ManagedServer) bool {
-		return m.Active() && (v.Status(m).PID == 0 || v.Status(m).RunID != v.Health[m.Addr].RunID)
+	pending := func(m topology.ManagedServer) bool {
+		if !m.Active() { // the servers of a removed node are forgotten in the background
+			return v.removed(m.Node) && !v.attached(m)
+		}
+		return v.Status(m).PID == 0 || v.Status(m).RunID != v.Health[m.Addr].RunID
 	}
-	return !v.State.Fleet.Task.Running() && !slices.ContainsFunc(v.State.Fleet.Servers, unsupervised) && plan.Next(v.cluster()).Converged()
+	return !v.State.Fleet.Task.Running() && !slices.ContainsFunc(v.State.Fleet.Servers, pending) && plan.Next(v.cluster()).Converged()
 }
