@@ -53,6 +53,13 @@ func (n *Node) startFleet(context.Context, *config.Ports) error {
 	changed, unsubscribe := n.store.Subscribe()
 	var running sync.WaitGroup
 	running.Go(func() { servers.Run(ctx, changed) })
+	running.Go(func() {
+		select {
+		case <-n.store.Failed(): // the node may have been removed, and nothing would stop a server that it starts now
+			cancel()
+		case <-ctx.Done():
+		}
+	})
 	n.onStop("the supervisor", func(context.Context) error {
 		cancel()
 		running.Wait()

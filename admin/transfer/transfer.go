@@ -51,7 +51,7 @@ func Command() *urfave.Command {
 			&urfave.StringFlag{Name: "to-user", Usage: "Authenticate to the target as `USER`"},
 			&urfave.StringFlag{Name: "to-password", EnvVars: []string{"CODIS_TO_PASSWORD"}, Usage: "`PASSWORD` of the target"},
 			&urfave.StringFlag{Name: "server-user", Usage: "Authenticate as `USER` to the Redis servers behind a Sentinel or Codis nodes"},
-			&urfave.StringFlag{Name: "server-password", EnvVars: []string{"CODIS_SERVER_PASSWORD"}, Usage: "`PASSWORD` of the Redis servers (setting backend-password)"},
+			&urfave.StringFlag{Name: "server-password", EnvVars: []string{"CODIS_SERVER_PASSWORD"}, Usage: "`PASSWORD` of the Redis servers: the setting backend-password, or servers/password in the directory of a node with managed servers"},
 			&urfave.BoolFlag{Name: "from-tls", Usage: "Connect to the source with TLS"},
 			&urfave.BoolFlag{Name: "to-tls", Usage: "Connect to the target with TLS"},
 			&urfave.BoolFlag{Name: "server-tls", Usage: "Connect with TLS to the Redis servers behind a Sentinel or Codis nodes"},

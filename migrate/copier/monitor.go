@@ -107,6 +107,9 @@ func (m *monitor) add(ctx context.Context, addr string) audit.Sample {
 func (m *monitor) drop(ctx context.Context, addr string, why error) {
 	if ctx.Err() == nil {
 		m.servers[addr] = nil
+		if e := (*redis.Error)(nil); errors.As(why, &e) && errors.Is(why, redis.ErrAuth) {
+			e.Hint = "the password of managed servers is in servers/password in a node's data directory"
+		}
 		m.warnf("cannot monitor target server %s for evictions, restarts and replication errors (see --server-password and --server-tls): %v", addr, why)
 	}
 }

@@ -151,7 +151,7 @@ func (c *collector) startAdvice(addr string) string {
 	case c.outages[Node(node)] != "":
 		return fmt.Sprintf("start node %s, which starts its servers", node)
 	default:
-		return fmt.Sprintf("node %s restarts it automatically, and CODIS.SERVERS shows any error; after codis server stop, run codis server start on that machine", node)
+		return fmt.Sprintf("node %s restarts it automatically if it has exited, but never kills a hung process; CODIS.SERVERS shows any error; after codis server stop, run codis server start on that machine", node)
 	}
 }
 
