@@ -85,7 +85,7 @@ func (w *watch) slotsOf(key string, until int64) []int {
 	defer w.mu.Unlock()
 	slots, tag := []int{topology.SlotOf([]byte(key))}, string(topology.HashTag([]byte(key)))
 	for _, change := range w.changes {
-		added, ok := strings.CutPrefix(change.what, "job to add co-location rule ")
+		_, added, ok := strings.Cut(change.what, " to add co-location rule ")
 		if !ok || change.at > until {
 			continue
 		}

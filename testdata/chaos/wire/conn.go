@@ -26,12 +26,15 @@ type chunk struct {
 	at    time.Time
 }
 
-// reset closes both sides with a TCP reset.
-func (c *conn) reset() {
+// reset closes both sides with a TCP reset, which discards any bytes that have not been delivered.
+func (c *conn) reset() { c.close(0) }
+
+// close closes both sides. linger is as in net.TCPConn.SetLinger.
+func (c *conn) close(linger int) {
 	c.closing.Do(func() {
 		close(c.gone)
 		for _, half := range []*net.TCPConn{c.client, c.server} {
-			_ = half.SetLinger(0) // fails only if already closed
+			_ = half.SetLinger(linger) // fails only if already closed
 			half.Close()
 		}
 	})
@@ -100,7 +103,7 @@ func (c *conn) pump(src, dst *net.TCPConn, replies bool) {
 			}
 			if !ok {
 				if replies {
-					c.reset() // the server has closed the connection
+					c.close(-1) // the server has closed the connection, and the client must still get its last bytes
 				} else {
 					_ = dst.CloseWrite() // fails only if already closed
 				}
