@@ -51,8 +51,8 @@ func (r *run) newName() (name string, release func()) {
 	}
 }
 
-// takeOver prepares a group's master for writes. It rejects a process whose run ID is not the recorded one, because it may have
-// lost data until package failover has checked it (SAFETY F4). It then kills all mover connections that this run does not own, so
+// takeOver prepares a group's master for writes. It rejects a process whose run ID is not the recorded one: a restarted server may
+// have lost data, and package failover must check it first (SAFETY F4). It then kills all mover connections that this run does not own, so
 // that a former leader's requests cannot execute (SAFETY M2). A former leader that reconnects is stopped by confirm.
 func (r *run) takeOver(ctx context.Context, s *topology.State, group int) error {
 	g, ok := s.Groups[group]

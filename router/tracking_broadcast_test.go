@@ -41,7 +41,7 @@ func TestBroadcastInvalidations(t *testing.T) {
 	servers[0].Do(t, "SET", "user:x", "1")
 	users.wantNext(invalidate("user:x"))
 
-	all := dialTracking(t, r) // a wider prefix replaces the connections
+	all := dialTracking(t, r) // a wider prefix makes the proxy reopen its tracking connections
 	all.do("CLIENT", "TRACKING", "OFF")
 	for reply := all.do("CLIENT", "TRACKING", "ON", "BCAST"); reply != "+OK\r\n"; {
 		reply = all.read()

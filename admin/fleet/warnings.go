@@ -82,7 +82,7 @@ func (v View) serverProblems(m topology.ManagedServer) (list []warning.Problem) 
 	return list
 }
 
-// overcommitted describes the nodes whose servers may together use more memory than there is.
+// overcommitted describes the nodes whose servers' combined maxmemory exceeds the machine's memory.
 func (v View) overcommitted() (list []string) {
 	for _, id := range v.Machines() {
 		if cause := v.overcommitment(id); cause != "" {

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// pageKeys is the COUNT of a SCAN, and the number of scanned names per visit. It is small enough that the keys are still in the
-	// server's CPU cache.
+	// pageKeys is the SCAN COUNT, and the number of keys passed to each visit call. It is small enough that the keys are still in
+	// the server's CPU cache when they are read.
 	pageKeys = 1000
 	// recordedKeys is the number of recorded names per visit. It is larger, to save round trips.
 	recordedKeys = 4000

@@ -89,7 +89,7 @@ func compareUnmarked(a, b Copy) (order Order, proven bool) {
 	return Unknown, false
 }
 
-// span bounds the offset at which a copy's writes end. It counts only commands that change data.
+// span holds bounds on the replication offset of the last write in a server's dataset.
 type span struct {
 	least, most, estimate int64
 	// doubt is the part of the estimate, in bytes, that may be due to keys expiring after the restart.

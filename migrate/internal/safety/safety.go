@@ -44,7 +44,7 @@ type Step struct {
 	Full bool
 	// Replicas is the number of other replicas that must have all data on disk after Detach or Stop.
 	Replicas int
-	// Durable requires that the server which is the master after the step has a complete AOF.
+	// Durable requires the resulting master to have a complete AOF.
 	Durable bool
 	// Since is the epoch at which the server left the group, for DeleteDirectory, or at which the batch started, for
 	// DeleteMigrated.
