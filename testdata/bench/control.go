@@ -170,7 +170,19 @@ func (b *bench) startCluster(ctx context.Context, l *lab.Lab, w controlWorkload)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
-	return nodes, masters, errors.Join(demo.Form(ctx, addrs[0], groups), demo.WaitVoters(ctx, addrs), demo.WaitServed(ctx, addrs))
+	if err := demo.WaitVoters(ctx, addrs); err != nil {
+		return nil, nil, err
+	}
+	for batch := range slices.Chunk(groups, 25) { // concurrently, because each addition waits for its replica
+		var adding sync.WaitGroup
+		for _, g := range batch {
+			adding.Go(func() {
+				_, _ = query(ctx, addrs[0], append([]string{"CODIS.GROUP", "ADD", strconv.Itoa(g.ID)}, g.Servers...)...) // Form retries
+			})
+		}
+		adding.Wait()
+	}
+	return nodes, masters, errors.Join(demo.Form(ctx, addrs[0], groups), demo.WaitServed(ctx, addrs))
 }
 
 // addControl adds a row to the control plane table. A goal of 0 means none.
