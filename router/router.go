@@ -377,7 +377,7 @@ func (r *Router) publishLocked() {
 		return t.RunIDs[i] != "" && !slices.ContainsFunc(was.Masters, func(j int) bool { return was.RunIDs[j] == t.RunIDs[i] })
 	}
 	if !r.stopped && slices.ContainsFunc(t.Masters, newProcess) {
-		r.spawn(func(ctx context.Context) { r.Commands(ctx) })
+		r.spawn(func(ctx context.Context) { r.commands.LearnNew(ctx, r.table.Load()) })
 	}
 }
 

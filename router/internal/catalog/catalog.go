@@ -3,6 +3,7 @@ package catalog
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -39,6 +40,9 @@ type learned struct {
 type version struct {
 	runID    string
 	commands int64
+	modules  int
+	// assumed means that COMMAND was skipped, because another server has as many commands and modules.
+	assumed bool
 }
 
 // Catalog returns the current catalog without refreshing it.
@@ -64,24 +68,56 @@ func (l *Learner) Fresh(t *routing.Table) bool {
 func (l *Learner) Refresh(ctx context.Context, t *routing.Table) *command.Catalog {
 	l.refresh.Lock()
 	defer l.refresh.Unlock()
-	was := l.load()
-	if l.Fresh(t) {
-		return was.catalog
+	if !l.Fresh(t) {
+		l.learn(ctx, t, learned{generation: t.Generation})
 	}
+	return l.Catalog()
+}
+
+// LearnNew queries only the master processes that the catalog does not know yet. Every node calls it after a failover, so its cost
+// must not grow with the number of groups. It does not make the catalog fresh.
+func (l *Learner) LearnNew(ctx context.Context, t *routing.Table) {
+	l.refresh.Lock()
+	defer l.refresh.Unlock()
+	was := l.load()
+	l.learn(ctx, t, learned{modules: slices.Clip(was.modules), servers: was.servers})
+}
+
+// learn queries the masters that kept does not list with their current run ID, and publishes the result.
+func (l *Learner) learn(ctx context.Context, t *routing.Table, kept learned) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	next, listed := learned{catalog: was.catalog, servers: map[string]version{}, generation: t.Generation}, map[string]bool{}
+	was, next, listed := l.load(), kept, map[string]bool{}
+	next.catalog, next.servers = was.catalog, map[string]version{}
+	for _, m := range kept.modules {
+		listed[m.(resp.Map)[1].(string)] = true
+	}
+	isKnown := func(addr string, v version) bool {
+		for _, other := range kept.servers {
+			if other.commands == v.commands && other.modules == v.modules {
+				return true
+			}
+		}
+		return v == was.servers[addr]
+	}
 	var mu sync.Mutex
 	var masters sync.WaitGroup
 	for _, i := range t.Masters {
+		addr := t.Targets[i].Addr
+		if v, ok := kept.servers[addr]; ok && v.runID == t.RunIDs[i] {
+			mu.Lock()
+			next.servers[addr] = v
+			mu.Unlock()
+			continue
+		}
 		masters.Go(func() {
-			addr := t.Targets[i].Addr
-			a, err := l.query(ctx, t.Targets[i], t.RunIDs[i], was.servers[addr])
+			a, err := l.query(ctx, t.Targets[i], t.RunIDs[i], isKnown)
 			if err != nil {
 				return
 			}
 			mu.Lock()
 			defer mu.Unlock()
+			a.version.assumed = a.commands.Array == nil && a.version != was.servers[addr]
 			if next.servers[addr] = a.version; a.commands.Array != nil {
 				next.catalog = next.catalog.Learn(a.commands)
 			}
@@ -96,7 +132,6 @@ func (l *Learner) Refresh(ctx context.Context, t *routing.Table) *command.Catalo
 	masters.Wait()
 	next.at = time.Now()
 	l.current.Store(&next)
-	return next.catalog
 }
 
 type serverCommands struct {
@@ -104,7 +139,7 @@ type serverCommands struct {
 	modules, commands resp.Reply
 }
 
-func (l *Learner) query(ctx context.Context, at routing.Target, runID string, known version) (serverCommands, error) {
+func (l *Learner) query(ctx context.Context, at routing.Target, runID string, isKnown func(addr string, v version) bool) (serverCommands, error) {
 	c, err := l.Dial(ctx, at, 0)
 	if err != nil {
 		return serverCommands{}, err
@@ -114,8 +149,8 @@ func (l *Learner) query(ctx context.Context, at routing.Target, runID string, kn
 	if err != nil {
 		return serverCommands{}, err
 	}
-	a := serverCommands{version: version{runID, replies[0].Int}, modules: replies[1]}
-	if a.version != known {
+	a := serverCommands{version: version{runID: runID, commands: replies[0].Int, modules: len(replies[1].Array)}, modules: replies[1]}
+	if !isKnown(at.Addr, a.version) {
 		a.commands, err = c.Do(ctx, "COMMAND")
 	}
 	return a, err
