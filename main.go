@@ -98,19 +98,12 @@ func serve(ctx context.Context, cfg config.Config, c *urfave.Context) error {
 		return err
 	}
 	log := cfg.Logger(config.NewLogQueue(out))
-	hangUps, changes := make(chan os.Signal, 1), make(chan config.Config, 1)
+	hangUps := make(chan os.Signal, 1)
 	signal.Notify(hangUps, syscall.SIGHUP)
-	go func() { // runs until the process exits
-		for range hangUps {
-			changed, err := config.FromCLI(c)
-			if err = errors.Join(file.Reopen(), err); err != nil {
-				log.Error("reload failed; keeping the current configuration", "error", err)
-				continue
-			}
-			changes <- changed
-		}
-	}()
-	return node.Run(ctx, cfg, changes, log)
+	return node.Serve(ctx, cfg, node.Source{Signals: hangUps, Load: func() (config.Config, error) {
+		changed, err := config.FromCLI(c)
+		return changed, errors.Join(file.Reopen(), err)
+	}}, log)
 }
 
 // version is set by the linker. If it is empty, versionText uses the build information.

@@ -54,6 +54,8 @@ type Config struct {
 	Reports func() map[string]Figures
 	// TLSErrors returns Observation.TLSErrors without blocking. It may be nil.
 	TLSErrors func() map[string]string
+	// ReloadErrors returns Observation.ReloadErrors without blocking. It may be nil.
+	ReloadErrors func() map[string]string
 	// Usage collects command statistics from all nodes.
 	Usage func(context.Context) router.Usage
 	// Affinities returns the multi-key usage that nodes have observed but not yet committed. ForgetAffinities discards it.

@@ -85,8 +85,8 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 			SlotsAssigned: topology.SlotCount - state.Unassigned()},
 		Warnings: Warnings(Observation{
 			State: state, Status: status, Servers: health, Prospects: o.failoverReadiness(state, health), PeerSecret: o.cfg.PeerSecret,
-			Held: o.holds.Observe(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: o.tlsErrors(),
-			Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Now: now,
+			Held: o.holds.Observe(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: errorsByNode(o.cfg.TLSErrors),
+			ReloadErrors: errorsByNode(o.cfg.ReloadErrors), Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Now: now,
 		}),
 	}
 	v.Backup = orNull(state.Backup)
@@ -161,11 +161,11 @@ func (o *Ops) errors(self string) List[ErrorRate] {
 	return SumErrors(lists...)
 }
 
-func (o *Ops) tlsErrors() map[string]string {
-	if o.cfg.TLSErrors == nil {
+func errorsByNode(source func() map[string]string) map[string]string {
+	if source == nil {
 		return nil
 	}
-	return o.cfg.TLSErrors()
+	return source()
 }
 
 // sumOf sums a metric over all groups. It returns nil if any value is unknown.

@@ -340,6 +340,15 @@ groups:
           description: Its disk is stalled, or it is replaying its log.
           docs: codis docs troubleshooting
           runbook: Check the disk of --dir and the node's log.
+      - alert: CodisReloadFailed
+        expr: codis_config_last_reload_successful == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} failed to reload its configuration"
+          description: It still uses its previous passwords, and may fail to restart.
+          docs: codis docs configuration
+          runbook: Fix the cause that codis info shows, and reload the node again.
       - alert: CodisCertificateExpires
         expr: codis_certificate_expires_timestamp_seconds - time() < 14 * 86400
         for: 5m

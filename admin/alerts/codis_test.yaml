@@ -369,6 +369,16 @@ tests:
         expr: ALERTS{alertname="CodisApplyLag", alertstate="firing"}
         exp_samples:
           - {labels: 'ALERTS{alertname="CodisApplyLag",alertstate="firing",job="c",instance="n1",severity="warning"}', value: 1}
+  - name: CodisReloadFailed
+    interval: 15s
+    input_series:
+      - {series: 'codis_config_last_reload_successful{job="c",instance="n1"}', values: '0x40'}
+      - {series: 'codis_config_last_reload_successful{job="c",instance="n2"}', values: '1x40'}
+    promql_expr_test:
+      - eval_time: 8m
+        expr: ALERTS{alertname="CodisReloadFailed", alertstate="firing"}
+        exp_samples:
+          - {labels: 'ALERTS{alertname="CodisReloadFailed",alertstate="firing",job="c",instance="n1",severity="warning"}', value: 1}
   - name: CodisCertificateExpires
     interval: 15s
     input_series:

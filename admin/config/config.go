@@ -32,6 +32,8 @@ type Config struct {
 	Addr, PeerAddr, HTTPAddr string
 	// Unix is the path of an optional Unix socket for clients.
 	Unix string
+	// ReloadSocket is the path of an optional Unix socket for `codis node reload`.
+	ReloadSocket string
 	// ClusterAddr and SentinelAddr are optional listen addresses for Redis Cluster and Sentinel clients.
 	ClusterAddr, SentinelAddr string
 	// TLS configures the node's certificate and the listeners that use it.
@@ -124,8 +126,10 @@ func (c Config) validateNames() error {
 		errs = append(errs, invalid("loops", strconv.Itoa(c.Loops), "expected 0 (half of the cores) or more"))
 	}
 	// sockaddr_un holds 108 bytes on Linux and 104 on the BSDs, including the terminating zero.
-	if len(c.Unix) > 103 {
-		errs = append(errs, invalid("unix", c.Unix, "a socket path is limited to 103 bytes"))
+	for _, socket := range []flagAddr{{"unix", c.Unix}, {"reload-socket", c.ReloadSocket}} {
+		if len(socket.addr) > 103 {
+			errs = append(errs, invalid(socket.flag, socket.addr, "a socket path is limited to 103 bytes"))
+		}
 	}
 	if !slices.Contains([]string{"debug", "info", "warn", "error"}, c.LogLevel) {
 		errs = append(errs, invalid("log-level", c.LogLevel, "expected debug, info, warn or error"))

@@ -99,7 +99,7 @@ With a certificate, clients can connect with TLS, and the dashboard can use HTTP
 
 SIGTERM or Ctrl-C stops the node gracefully; a second signal stops it immediately.
 SIGHUP reloads the certificate and passwords from their files and from --config,
-and reopens the log file.`
+and reopens the log file. codis node reload does the same, and reports the result.`
 
 // field is a configuration option. It can be set with the flag --name, the environment variable CODIS_NAME, or the line "name
 // value" in the config file.
@@ -124,6 +124,7 @@ func fields() []field {
 		text("dir", "Data directory for the node's identity, Raft state and managed servers", d.Dir, func(c *Config) *string { return &c.Dir }),
 		text("addr", "Listen address for clients", d.Addr, func(c *Config) *string { return &c.Addr }),
 		text("unix", "Path of an additional Unix socket for clients", "none", func(c *Config) *string { return &c.Unix }),
+		text("reload-socket", "Path of a Unix socket for codis node reload; the systemd unit sets it", "none", func(c *Config) *string { return &c.ReloadSocket }),
 		text("cluster-addr", "Additional listen address for Redis Cluster clients", "none", func(c *Config) *string { return &c.ClusterAddr }),
 		text("sentinel-addr", "Listen address for Sentinel clients", "none", func(c *Config) *string { return &c.SentinelAddr }),
 		text("peer-addr", "Listen address for other nodes", "client port + 10000", func(c *Config) *string { return &c.PeerAddr }),

@@ -118,6 +118,14 @@ func unquote(value string) (string, error) {
 	return value, nil
 }
 
+// nameOnly drops the value from a mistyped "name=value". It may be a password, and a failed reload shows its error to clients.
+func nameOnly(name string) string {
+	if i := strings.IndexAny(name, `=:"'`); i >= 0 {
+		return name[:i]
+	}
+	return name
+}
+
 // line is one setting of a config file.
 type line struct {
 	number      int
@@ -141,7 +149,13 @@ func parseFile(text string) ([]line, error) {
 			name, value = raw[:i], strings.TrimSpace(raw[i:])
 		}
 		value, err := unquote(value)
+		if nameOnly(name) != name {
+			err = errors.New(": separate name and value with only a space")
+		}
 		if err != nil {
+			if name = nameOnly(name); !slices.ContainsFunc(fields(), func(f field) bool { return f.name == name }) {
+				return nil, fmt.Errorf("line %d: expected a setting's name, a space and its value", number) // the line may be a stray password
+			}
 			return nil, fmt.Errorf("line %d: %s%w", number, name, err)
 		}
 		if first, ok := seen[name]; ok {

@@ -1,6 +1,6 @@
 // Package node wires the components of a node together: the replicated state (raftstore), server probes, failover and slot
 // migration (migrate), the admin operations (admin) and the proxy (router). It starts them in dependency order and stops them in
-// reverse. The command `codis start` calls Run; tests call Start to run several nodes in one process.
+// reverse. The command `codis start` calls Serve; tests call Start to run several nodes in one process.
 package node
 
 import (
@@ -52,9 +52,20 @@ const (
 	readyInterval = 100 * time.Millisecond
 )
 
-// Run runs a node until ctx is canceled or the store fails. It changes process-wide runtime settings, so a process must call it
-// only once. Each configuration received on changes reloads the passwords and the TLS certificate.
+// Run is like Serve, for a caller that loads the configuration itself. Each value received on changes is applied as a reload.
 func Run(ctx context.Context, cfg config.Config, changes <-chan config.Config, log *slog.Logger) error {
+	cfg.ReloadSocket = ""
+	return Serve(ctx, cfg, Source{changes: changes}, log)
+}
+
+// Serve runs a node until ctx is canceled or the store fails. It changes process-wide runtime settings, so a process must call it
+// only once.
+func Serve(ctx context.Context, cfg config.Config, source Source, log *slog.Logger) error {
+	requests, stopListening, err := listenForReloads(ctx, cfg.ReloadSocket)
+	if err != nil {
+		return err
+	}
+	defer stopListening()
 	node, err := Start(ctx, cfg, log)
 	if err != nil {
 		return err
@@ -65,6 +76,9 @@ func Run(ctx context.Context, cfg config.Config, changes <-chan config.Config, l
 	log.Info("serving", "id", node.store.Status().ID, "addr", node.Config.Addr, "peer-addr", node.Config.PeerAddr,
 		"http-addr", node.Config.HTTPAddr, "version", cfg.Version)
 	manager := newService()
+	reload := func(load func() (config.Config, error)) error {
+		return manager.reload(func() error { return node.reload(load) })
+	}
 	readyChecks := time.NewTicker(readyInterval)
 	defer readyChecks.Stop()
 	for running := true; running; {
@@ -73,14 +87,12 @@ func Run(ctx context.Context, cfg config.Config, changes <-chan config.Config, l
 			if manager.update(node.Ready()); manager.ready {
 				readyChecks.Stop()
 			}
-		case changed := <-changes:
-			manager.reload(func() {
-				node.SetPasswords(changed)
-				if err := node.certificate.Reload(); err != nil {
-					log.Error("failed to reload the TLS certificate", "error", err)
-				}
-			})
-			log.Info("reloaded the passwords; other changes need a restart")
+		case result := <-requests:
+			result <- reload(source.Load)
+		case <-source.Signals:
+			_ = reload(source.Load) // logged, and reported as a warning
+		case changed := <-source.changes:
+			_ = reload(func() (config.Config, error) { return changed, nil })
 		case <-ctx.Done():
 			running = false
 		case <-node.store.Failed():
@@ -135,6 +147,7 @@ type Node struct {
 	// certificate is nil if no TLS certificate is configured.
 	certificate *secure.Certificate
 	badTLS      atomic.Pointer[error] // the last error of checkTLS
+	badReload   atomic.Pointer[error] // nil unless the last reload failed
 	http        *api.API
 	api         lateHandler // forwards requests to the http field
 	ops         atomic.Pointer[admin.Ops]
@@ -186,7 +199,7 @@ func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node
 			_ = n.Close(closing) // the startup error takes precedence
 		}
 	}()
-	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startKept, n.startFleet, n.registerBackupMetrics, n.startFailover, n.startTLSCheck, n.startRouter} {
+	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startKept, n.startFleet, n.registerBackupMetrics, n.registerReloadMetric, n.startFailover, n.startTLSCheck, n.startRouter} {
 		if err := step(ctx, p); err != nil {
 			return nil, err
 		}
@@ -297,7 +310,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a.Store, a.Mover, a.Promoter, a.Fleet = n.store, n.mover, n.promoter, n.fleet
 	a.Health, a.Figures, a.Reports, a.Usage = n.health, n.Stats, n.reports, n.usage
 	a.Affinities, a.ForgetAffinities = n.affinities, n.forgetAffinities
-	a.PeerSecret, a.TLSErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.log
+	a.PeerSecret, a.TLSErrors, a.ReloadErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.reloadErrors, n.log
 	a.Safety = admin.Safety{Resync: n.promoter.Resync, Kept: n.keptCopies, DeleteKept: n.deleteKept, KeptCounts: n.keptCounts}
 	a.Safety.Assess = func(ctx context.Context, group int, step failover.Step) failover.Assessment {
 		return failover.Assess(ctx, n.store.State(), group, step, n.prober.Snapshot())

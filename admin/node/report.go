@@ -31,6 +31,8 @@ type report struct {
 	// TLSError and LastReply are the results of tlsError and lastReply.
 	TLSError  string         `json:"tls_error,omitempty"`
 	LastReply *time.Duration `json:"last_reply,omitempty"`
+	// ReloadError is the cause if the node's last reload failed.
+	ReloadError string `json:"reload_error,omitempty"`
 	// Servers is nil unless the node runs managed servers.
 	Servers *supervisor.Report `json:"servers,omitempty"`
 	// Kept is the number of kept copies on the node.
@@ -70,7 +72,10 @@ func (r *reportCache) read(texts map[string][]byte) map[string]report {
 // report returns this node's report as JSON.
 func (n *Node) report() []byte {
 	stats := n.Stats()
-	text, err := json.Marshal(report{Stats: &stats, Down: n.unreachableServers(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply(), Servers: n.serverReport(), Kept: n.keptCount()})
+	text, err := json.Marshal(report{
+		Stats: &stats, Down: n.unreachableServers(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply(),
+		ReloadError: n.reloadError(), Servers: n.serverReport(), Kept: n.keptCount(),
+	})
 	if err != nil {
 		n.log.Error("cannot encode the status report", "error", err) // not expected: the report holds only plain values
 		return nil

@@ -3,6 +3,8 @@ package node
 import (
 	"net"
 	"os"
+
+	"codis/admin/internal/operation"
 )
 
 // service reports the node's state to a service manager such as systemd, by sending sd_notify(3) datagrams to NOTIFY_SOCKET.
@@ -39,11 +41,16 @@ func (s *service) update(ready bool, reason string) {
 	}
 }
 
-// reload runs do between the RELOADING and READY notifications.
-func (s *service) reload(do func()) {
-	if s.ready {
-		s.notify("RELOADING=1")
-		defer s.notify("READY=1")
+// reload runs do between the RELOADING and READY notifications, and shows its error in the service's status.
+func (s *service) reload(do func() error) error {
+	if !s.ready {
+		return do()
 	}
-	do()
+	s.notify("RELOADING=1")
+	status, err := "serving", do()
+	if err != nil {
+		status += "; the last reload failed: " + operation.OneLine(err.Error())
+	}
+	s.notify("READY=1\nSTATUS=" + status)
+	return err
 }

@@ -50,6 +50,7 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 		Remedy: "Run `codis node reset --dir DIR --yes` on its machine, and start it with `--join`. If the machine is permanently lost, run `codis node remove ID`"},
 	{Code: "node-behind", Meaning: "A running node has not adopted the current topology", Remedy: "Check its log and disk, or restart it"},
 	{Code: "disk", Meaning: "A node cannot write its Raft log", Remedy: "Free some space or repair the disk"},
+	{Code: "reload-failed", Meaning: "A node's last reload failed, so it still uses its previous passwords", Remedy: "Fix the reported cause, and [reload](configuration.md#reloading) the node again"},
 	{Code: "joining", Meaning: "The queried node is not a member yet", Remedy: "Its log shows what it is waiting for"},
 	{Code: "removed", Meaning: "The queried node was removed from the cluster", Remedy: "Stop it. To rejoin, run `codis node reset --dir DIR --yes` and start it with `--join`"},
 	{Code: "voters-few", Meaning: "With one or two voters, any failure loses the quorum", Remedy: "Run three nodes"},

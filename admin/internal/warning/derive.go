@@ -29,6 +29,8 @@ type Observation struct {
 	Errors []ErrorRate
 	// TLSErrors holds, by node ID, the reason why a node's backend TLS files are unusable, or "" if they are valid.
 	TLSErrors map[string]string
+	// ReloadErrors holds, by node ID, the reason why a node's last reload failed, or "" if it succeeded.
+	ReloadErrors map[string]string
 	// Fleet holds the warnings about server placement and managed servers.
 	Fleet []Warning
 	// Kept is the number of kept copies, by node ID.
@@ -44,6 +46,7 @@ func Derive(obs Observation) []Warning {
 	c.nodes()
 	c.leases()
 	c.backendTLS()
+	c.reloads()
 	c.protection()
 	c.jobs()
 	c.slots()

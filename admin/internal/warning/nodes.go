@@ -130,6 +130,17 @@ func (c *collector) backendTLS() {
 	}
 }
 
+// reloads warns about nodes whose last reload failed.
+func (c *collector) reloads() {
+	for _, id := range slices.Sorted(maps.Keys(c.ReloadErrors)) {
+		if why := c.ReloadErrors[id]; why != "" {
+			c.add(Problem{Level: LevelDegraded, Code: "reload-failed", Subject: Node(id),
+				Cause:    fmt.Sprintf("node %s failed to reload its configuration (%s)", id, why),
+				Evidence: []string{"it keeps its previous passwords, and may fail to restart"}, Remedy: Advise("fix the cause on that node, and reload it again")})
+		}
+	}
+}
+
 // leases warns about this node's lease and, on the leader, about nodes whose lease is not renewed.
 func (c *collector) leases() {
 	st, loss, limit := c.Status, c.State.Settings.Text("on-quorum-loss"), c.State.Settings.Duration("lease")

@@ -292,6 +292,8 @@ func TestSIGHUPReloads(t *testing.T) {
 	}
 	write("pasword newer\n")
 	hangUp(`unknown setting \"pasword\"`)
+	awaitState("RELOADING=1")
+	awaitState("READY=1")
 	if err := opens("new"); err != nil {
 		t.Errorf("after an invalid file: %v", err)
 	}
