@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"codis/internal/period"
 	"codis/raftstore/topology"
 )
 
@@ -69,8 +70,6 @@ func (ld *leadership) lead(ctx context.Context) {
 	defer work.Wait()
 	defer ld.leases.Store(nil)
 
-	ticker := time.NewTicker(ld.cfg.ReconcileInterval)
-	defer ticker.Stop()
 	for ready, working := false, false; ; {
 		err := error(nil)
 		if !ready {
@@ -96,7 +95,7 @@ func (ld *leadership) lead(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ld.wakeup:
-		case <-ticker.C:
+		case <-period.After(ld.cfg.ReconcileInterval):
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"codis/internal/period"
 	"codis/raftstore/lease"
 	"codis/raftstore/peer"
 )
@@ -64,7 +65,8 @@ func (rn *renewer) keepLease() {
 			held = has
 			rn.logLease(held, err)
 		}
-		next := sent + int64(untilRenewal(time.Now().Add(time.Duration(sent-rn.now())), times.Renew))
+		// Renewals are aligned to the wall clock, so that nodes share one log entry. Clock skew only causes more entries.
+		next := sent + int64(period.Left(time.Now().Add(time.Duration(sent-rn.now())), times.Renew))
 		if err != nil {
 			// Retry soon, but leave time for an entry to commit.
 			next = rn.now() + int64(min(times.Renew, rn.cfg.RetryMin))
@@ -80,12 +82,6 @@ func (rn *renewer) keepLease() {
 			return
 		}
 	}
-}
-
-// untilRenewal returns the delay until the next renewal. Renewals are aligned to the wall clock, so that nodes share one log
-// entry. Clock skew only causes more entries.
-func untilRenewal(sent time.Time, every time.Duration) time.Duration {
-	return sent.Add(every).Truncate(every).Sub(sent)
 }
 
 func (rn *renewer) logLease(held bool, err error) {

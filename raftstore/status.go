@@ -114,12 +114,23 @@ func (s *Store) Status() Status {
 // as applied while it is idle.
 func (s *Store) progress() (committed, applied uint64) {
 	committed = s.raft.CommitIndex()
-	stats := s.raft.Stats()
-	handed, err := strconv.ParseUint(stats["applied_index"], 10, 64)
-	if err == nil && handed >= committed && stats["fsm_pending"] == "0" && !s.fsm.busy.Load() && s.fsm.err() == nil {
+	if s.dispatched(committed) && !s.fsm.busy.Load() && s.fsm.err() == nil {
 		return committed, committed
 	}
 	return committed, min(s.table.applied.Load(), committed)
+}
+
+// dispatched reports whether the FSM has taken all entries up to index from Raft's queue.
+func (s *Store) dispatched(index uint64) bool {
+	if s.lastDispatched.Load() == index {
+		return true
+	}
+	stats := s.raft.Stats()
+	if handed, err := strconv.ParseUint(stats["applied_index"], 10, 64); err != nil || handed < index || stats["fsm_pending"] != "0" {
+		return false
+	}
+	s.lastDispatched.Store(index)
+	return true
 }
 
 func (s *Store) role(nonvoters []string) Role {

@@ -33,6 +33,9 @@ type Store struct {
 	nodeHandler atomic.Pointer[NodeHandler]
 	closeOnce   sync.Once
 	closed      chan struct{}
+
+	// lastDispatched caches the last index for which dispatched was true, because Raft's Stats is expensive.
+	lastDispatched atomic.Uint64
 }
 
 func newStore(cfg Config) *Store {

@@ -26,6 +26,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"codis/internal/period"
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
 	"codis/router/acl"
@@ -442,7 +443,7 @@ func (r *Router) eachLoop(ctx context.Context, f func(l *loop)) error {
 
 // tick posts ticks to the loops.
 func (r *Router) tick(ctx context.Context) {
-	for ticks := 1; r.sleep(ctx, tickInterval); ticks++ {
+	for ticks := 1; r.sleep(ctx, period.Left(time.Now(), tickInterval)); ticks++ {
 		now := time.Now()
 		for _, l := range r.loops {
 			l.post(func() { l.tick(now) })

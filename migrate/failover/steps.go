@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"time"
 
+	"codis/internal/period"
 	"codis/raftstore/topology"
 )
 
@@ -72,7 +73,7 @@ func (s step) rest(c Config) time.Duration {
 	case stepMaster, stepFollow:
 		return c.CareEvery
 	case stepHeartbeat, stepGuard: // aligned to the clock, so that all groups share one wakeup
-		return time.Until(time.Now().Truncate(time.Second).Add(time.Second))
+		return period.Left(time.Now(), time.Second)
 	case stepNote, stepSuspend, stepRepair, stepIdentify:
 		return time.Second
 	case stepRecover:

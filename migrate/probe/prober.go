@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"codis/internal/period"
 	"codis/migrate/redis"
 )
 
@@ -28,8 +29,10 @@ type Prober struct {
 	ctx      context.Context
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
-	started  time.Time
 	snapshot atomic.Pointer[map[string]Health]
+	// origin is the start of the probe schedule. It is aligned to share wakeups with other timers, but only to a fraction of the
+	// interval, so that the nodes probe at different times.
+	origin time.Time
 	// interval and timeout are the effective values in nanoseconds. SetPace may make them shorter than those in cfg.
 	interval, timeout atomic.Int64
 	// changed signals, with capacity one, that a snapshot must be published promptly.
@@ -51,8 +54,9 @@ func New(cfg Config) (*Prober, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
+	now := time.Now()
 	p := &Prober{
-		cfg: cfg, log: cfg.Logger, started: time.Now(),
+		cfg: cfg, log: cfg.Logger, origin: now.Add(period.Left(now, cfg.PublishEvery) - cfg.PublishEvery),
 		changed: make(chan struct{}, 1),
 		watches: map[string]*watch{},
 		subs:    map[chan struct{}]struct{}{},
@@ -225,7 +229,7 @@ func (p *Prober) report(w *watch, o observation) Health {
 // publish creates snapshots: at most one per PublishEvery for state changes, and a tenth as often if only offsets and metrics have
 // changed.
 func (p *Prober) publish() {
-	period := 10 * p.cfg.PublishEvery
+	every := 10 * p.cfg.PublishEvery
 	metrics := time.NewTimer(0)
 	defer metrics.Stop()
 	for last := (time.Time{}); ; {
@@ -236,7 +240,7 @@ func (p *Prober) publish() {
 			time.Sleep(time.Until(last.Add(p.cfg.PublishEvery)))
 			last = time.Now()
 		case <-metrics.C: // shortly after the first batch of probes, so that their results are fresh
-			metrics.Reset(period - (time.Since(p.started)-p.cfg.PublishEvery/2)%period)
+			metrics.Reset(every - (time.Since(p.origin)-p.cfg.PublishEvery/2)%every)
 		}
 		p.publishOnce()
 	}

@@ -110,7 +110,7 @@ func (w *watch) pause(s State, spent time.Duration) time.Duration {
 
 // untilSlot returns the delay until this server's next regular probe.
 func (w *watch) untilSlot(interval time.Duration) time.Duration {
-	return interval - (time.Since(w.prober.started)+w.phase)%interval
+	return interval - (time.Since(w.prober.origin)+w.phase)%interval
 }
 
 // probe probes the server once. If a failed attempt overran its timeout, this node was suspended, perhaps together with the server

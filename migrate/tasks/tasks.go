@@ -9,6 +9,8 @@ import (
 	"maps"
 	"sync"
 	"time"
+
+	"codis/internal/period"
 )
 
 // ErrStale is returned by a task that a state change has made obsolete. It does not count as a failure, and the decide function
@@ -78,9 +80,14 @@ func (r *Runner[K]) Run(ctx context.Context, decide func(ctx context.Context), c
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for ctx.Err() == nil {
-		r.next = time.Now().Add(r.cfg.Tick)
+		now := time.Now()
+		limit := now.Add(r.cfg.Tick)
+		r.next = limit
 		decide(ctx)
 		r.prune()
+		if r.next.Equal(limit) { // no delay expires earlier, so share a wakeup with other timers
+			r.next = now.Add(period.Left(now, r.cfg.Tick))
+		}
 		timer.Reset(time.Until(r.next))
 		select {
 		case <-ctx.Done():

@@ -123,7 +123,7 @@ func TestExpiredDelaysArePruned(t *testing.T) {
 				r.Start(ctx, Task[string]{Key: "a", Do: func(context.Context) error { return errors.New("no") }})
 			}
 			first = false
-		}, r, func() { time.Sleep(10 * time.Minute) })
+		}, r, func() { time.Sleep(10 * time.Minute) }) // advances the fake clock past all delays
 		if len(r.waits) != 0 {
 			t.Errorf("%d delays are kept for an unwanted task", len(r.waits))
 		}

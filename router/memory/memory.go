@@ -12,6 +12,8 @@ import (
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"golang.org/x/sys/unix"
+
+	"codis/internal/period"
 )
 
 // configured is GOMEMLIMIT, read before Govern changes the runtime's limit.
@@ -50,7 +52,7 @@ func rlimit(resource int, idle uint64) uint64 {
 func Govern(ctx context.Context, budget func() int64) {
 	const headroom = 16 << 20
 	idle := read("/memory/classes/total:bytes") - read("/memory/classes/heap/released:bytes")
-	for ticks, last := time.Tick(100*time.Millisecond), configured; ; {
+	for last := configured; ; {
 		live := read("/gc/heap/live:bytes")
 		if limit := min(max(idle+budget()/4*5, live+live/8+headroom), configured); limit != last {
 			debug.SetMemoryLimit(limit) // stops the world, so call it only on a change
@@ -59,7 +61,7 @@ func Govern(ctx context.Context, budget func() int64) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-ticks:
+		case <-period.After(100 * time.Millisecond):
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"codis/internal/period"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 	"codis/router/resp"
@@ -51,7 +52,7 @@ func (v *Supervisor) watchDirectories(ctx context.Context) {
 	for {
 		v.scan(ctx, sizes, time.Now())
 		select {
-		case <-time.After(idleInterval):
+		case <-period.After(idleInterval):
 		case <-ctx.Done():
 			return
 		}

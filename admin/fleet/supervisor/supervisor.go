@@ -18,6 +18,7 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"golang.org/x/sys/unix"
 
+	"codis/internal/period"
 	"codis/raftstore/topology"
 	"codis/router/secure"
 )
@@ -181,8 +182,6 @@ func (v *Supervisor) Run(ctx context.Context, changed <-chan struct{}) {
 	defer all.Wait()
 	all.Go(func() { v.watchDirectories(ctx) })
 	wake := map[string]chan struct{}{}
-	tick := time.NewTicker(idleInterval)
-	defer tick.Stop()
 	var refreshed time.Time
 	for inputs := ""; ctx.Err() == nil; {
 		s, _ := v.cfg.State()
@@ -207,7 +206,7 @@ func (v *Supervisor) Run(ctx context.Context, changed <-chan struct{}) {
 		}
 		select {
 		case <-changed:
-		case <-tick.C:
+		case <-period.After(idleInterval):
 		case <-ctx.Done():
 		}
 	}
