@@ -52,7 +52,12 @@ func run(ctx context.Context, args []string, out, errOut io.Writer) int {
 			err = &cli.Error{Command: "codis", Code: "USAGE", Err: err}
 		}
 	}
-	return cli.Report(errOut, err)
+	code := cli.Report(errOut, err)
+	if errors.Is(err, syscall.EROFS) && os.Getenv("INVOCATION_ID") != "" { // systemd sets the variable
+		fmt.Fprintln(errOut, "The systemd unit makes most directories read-only. Create the directory for the unit's user, and add it to "+
+			"ReadWritePaths with systemctl edit; see codis docs configuration")
+	}
+	return code
 }
 
 func newApp(out, errOut io.Writer) *urfave.App {

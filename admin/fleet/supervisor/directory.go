@@ -8,7 +8,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 )
@@ -22,9 +21,9 @@ const (
 	logFile  = "redis.log"
 	// pidFile is written by the server itself, so it is correct even if a wrapper script starts the server.
 	pidFile = "redis.pid"
-	// processFile holds the pid and its start time.
+	// processFile holds the pid and its start time, as seen by the first codis process that found the server.
 	processFile = "process"
-	// lockFile is locked before the server starts, and the server inherits the lock.
+	// lockFile is locked before the server starts, and the server inherits the lock as descriptor 3.
 	lockFile = "lock"
 	// releaseFile holds the Release that last loaded the data.
 	releaseFile = "release"
@@ -58,27 +57,6 @@ func (d directory) write(name, text string) error {
 func (d directory) lacksData() bool {
 	absent := func(name string) bool { _, err := os.Stat(d.path(name)); return errors.Is(err, os.ErrNotExist) }
 	return absent("appendonlydir/appendonly.aof.manifest") && absent("appendonly.aof")
-}
-
-// process reports whether a server runs in the directory. pid is 0 while it is starting or exiting.
-func (d directory) process() (pid int, running bool) {
-	if number, started, recorded := strings.Cut(d.read(processFile), " "); recorded {
-		if pid, _ = strconv.Atoi(number); pid > 0 && startTime(pid) == started {
-			return pid, true
-		}
-		return 0, d.locked() // an AOF rewrite child can outlive its server and still hold the lock
-	}
-	if !d.locked() {
-		return 0, false
-	}
-	// The directory is locked, so the pid file is current: directory.start removes the previous one.
-	pid, _ = strconv.Atoi(d.read(pidFile))
-	started := startTime(pid)
-	if pid <= 0 || started == "" {
-		return 0, true
-	}
-	_ = d.write(processFile, fmt.Sprint(pid, " ", started)) // the next call retries
-	return pid, true
 }
 
 func (d directory) locked() bool {
@@ -135,18 +113,6 @@ func (d directory) start(executable, conf string) (<-chan string, error) {
 		exit <- cmd.ProcessState.String()
 	}()
 	return exit, nil
-}
-
-// terminate requests a clean shutdown, and reports whether the server has exited. Callers repeat it, because Redis
-// refuses to exit while it writes its first AOF.
-func (d directory) terminate() (exited bool, err error) {
-	pid, running := d.process()
-	if pid > 0 {
-		if err := syscall.Kill(pid, syscall.SIGTERM); err != nil && !errors.Is(err, syscall.ESRCH) {
-			return false, fmt.Errorf("stop process %d: %w", pid, err)
-		}
-	}
-	return !running, nil
 }
 
 // rotateLog keeps one previous log. Redis reopens its log for every line.

@@ -13,6 +13,9 @@ import (
 // stoppedFile keeps a running node from restarting its servers. It is empty, so that it can be created on a full disk.
 const stoppedFile = "stopped"
 
+// visibleWithin is how long Stop waits for a starting server to write its pid file.
+const visibleWithin = 10 * time.Second
+
 // Root returns the directory that holds a node's servers.
 func Root(nodeDir string) string { return filepath.Join(nodeDir, "servers") }
 
@@ -22,7 +25,7 @@ func stopped(root string) bool {
 }
 
 // Stop shuts down the servers in a node's directory, whether or not the node is running, and returns how many were up.
-// They stay down until Resume or the node's next start. Stop never kills a server: it fails if one outlasts ctx.
+// They stay down until Resume or the node's next start. Stop never kills a server: it fails if one outlasts ctx, or cannot be found.
 func Stop(ctx context.Context, nodeDir string) (int, error) {
 	if _, err := os.Stat(nodeDir); err != nil {
 		return 0, err
@@ -33,12 +36,26 @@ func Stop(ctx context.Context, nodeDir string) (int, error) {
 	} else if err != nil {
 		return 0, err
 	}
+	return stopAll(ctx, root, visibleWithin)
+}
+
+// stopAll signals the servers until they have exited. It gives up on a server whose process it has not found within grace.
+func stopAll(ctx context.Context, root string, grace time.Duration) (int, error) {
 	names, err := subdirectories(root)
+	began, found := time.Now(), map[string]bool{}
 	for count := 0; ; {
 		names = slices.DeleteFunc(names, func(name string) bool {
-			exited, failure := directory(filepath.Join(root, name)).terminate()
+			d, failure := directory(filepath.Join(root, name)), error(nil)
+			pid, running := d.process()
+			switch {
+			case pid > 0:
+				found[name], failure = true, d.signal(pid)
+			case running && !found[name] && time.Since(began) >= grace:
+				failure = fmt.Errorf("server %s holds the lock %s, but this command cannot find its process; "+
+					"run the command as the node's user, and in the node's container if it has one", name, d.path(lockFile))
+			}
 			err = errors.Join(err, failure)
-			return exited || failure != nil
+			return !running || failure != nil
 		})
 		if count = max(count, len(names)); len(names) == 0 {
 			return count, err
@@ -46,7 +63,7 @@ func Stop(ctx context.Context, nodeDir string) (int, error) {
 		select {
 		case <-time.After(busyInterval): // poll, because only a parent can wait for a process to exit
 		case <-ctx.Done():
-			return count, fmt.Errorf("server %s is still running: %s", names[0], directory(filepath.Join(root, names[0])).logTail())
+			return count, errors.Join(err, fmt.Errorf("server %s is still running: %s", names[0], directory(filepath.Join(root, names[0])).logTail()))
 		}
 	}
 }

@@ -3,6 +3,7 @@
 package supervisor
 
 import (
+	"errors"
 	"os/exec"
 	"strconv"
 	"strings"
@@ -15,3 +16,9 @@ func startTime(pid int) string {
 	out, _ := cmd.Output()
 	return strings.TrimSpace(string(out))
 }
+
+// usedBy always fails, because there is no /proc to inspect.
+func (d directory) usedBy(int) (bool, error) { return false, errors.ErrUnsupported }
+
+// find returns its argument, because there are no PID namespaces.
+func (d directory) find(pid int) int { return pid }
