@@ -34,7 +34,7 @@ func TestFeatureBoundaries(t *testing.T) {
 // the reserved key names and the replication position with them.
 func TestLayering(t *testing.T) {
 	t.Parallel()
-	out, err := exec.Command("go", "list", "-deps", "./...").Output()
+	out, err := exec.Command("go", "list", "-f", `{{if ne .Name "resptest"}}{{join .Deps " "}}{{end}}`, "./...").Output()
 	if err != nil {
 		t.Fatal(err)
 	}

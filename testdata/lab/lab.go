@@ -5,7 +5,6 @@ package lab
 import (
 	"bufio"
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -16,13 +15,11 @@ import (
 	"time"
 
 	"codis/admin/demo/child"
+	"codis/testdata/lab/launch"
 	"codis/testdata/lab/ports"
 )
 
-const (
-	startTimeout = 30 * time.Second
-	stopTimeout  = 10 * time.Second
-)
+const stopTimeout = 10 * time.Second
 
 // Lab owns a temporary directory and the processes started in it.
 type Lab struct {
@@ -65,7 +62,7 @@ func (l *Lab) Launch(ctx context.Context, addr string, s child.Spec) (*child.Pro
 	if err != nil {
 		return nil, err
 	}
-	return p, WaitUntil(ctx, p, func() error { return Ping(addr) })
+	return p, launch.WaitUntil(ctx, p, func() error { return Ping(addr) })
 }
 
 // Start starts a program without waiting for it. Its output is appended to a log file in the Lab's directory.
@@ -83,28 +80,9 @@ func (l *Lab) BuildCodis(ctx context.Context) (path string, err error) {
 	return path, nil
 }
 
-// WaitUntil polls ready until it returns nil. It fails if p exits or startTimeout passes.
-func WaitUntil(ctx context.Context, p *child.Process, ready func() error) error {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
-	defer cancel()
-	for {
-		err := ready()
-		if err == nil {
-			return nil
-		}
-		select {
-		case <-p.Done():
-			return errors.New(p.Death())
-		case <-ctx.Done():
-			return fmt.Errorf("wait for %s: %w", p.Name(), err)
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
-}
-
 // WaitListening waits until a process accepts connections on addr.
 func WaitListening(ctx context.Context, p *child.Process, addr string) error {
-	return WaitUntil(ctx, p, func() error {
+	return launch.WaitUntil(ctx, p, func() error {
 		conn, err := net.Dial("tcp", addr)
 		if err == nil {
 			conn.Close()

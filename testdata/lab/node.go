@@ -20,6 +20,7 @@ import (
 	"codis/admin/fleet/supervisor"
 	"codis/raftstore/topology"
 	"codis/router/resp"
+	"codis/testdata/lab/launch"
 )
 
 // NodeSpec describes how to start a node.
@@ -147,7 +148,7 @@ func (n *Node) Start(ctx context.Context) error {
 	if err := n.Launch(); err != nil {
 		return err
 	}
-	return WaitUntil(ctx, n.Process, func() error { return Ping(n.Addr) })
+	return launch.WaitUntil(ctx, n.Process, func() error { return Ping(n.Addr) })
 }
 
 // Command runs the node's executable with the given arguments and returns its combined output.
@@ -203,7 +204,7 @@ func PowerOff(nodes ...*Node) (err error) {
 // Form creates the groups, assigns all slots, and waits until every node serves them. It retries while a newly bootstrapped node
 // rejects changes because it does not know its cluster ID yet.
 func Form(ctx context.Context, nodes []string, groups []demo.Group) error {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	ctx, cancel := context.WithTimeout(ctx, launch.Timeout)
 	defer cancel()
 	for {
 		err := demo.Form(ctx, nodes[0], groups)

@@ -7,21 +7,11 @@ import (
 	"strconv"
 
 	"codis/admin/demo/child"
+	"codis/testdata/lab/launch"
 )
 
 // Redis is a redis-server that can be killed and restarted with the same port and directory.
-type Redis struct {
-	*child.Process
-	Addr string
-	Port int
-	// Conf is the path of the configuration file. It is empty if RedisSpec.NoConf is set.
-	Conf string
-	// Dir is the data directory.
-	Dir string
-
-	lab  *Lab
-	spec child.Spec
-}
+type Redis = launch.Redis
 
 // RedisSpec describes how to start a redis-server.
 type RedisSpec struct {
@@ -57,22 +47,12 @@ func (l *Lab) StartRedis(ctx context.Context, s RedisSpec) (*Redis, error) {
 			return nil, err
 		}
 	}
-	r := &Redis{lab: l, Addr: Address(port), Port: port, Dir: dir, spec: child.Spec{Name: s.Name, Path: s.Path, Args: append([]string{
-		"--port", strconv.Itoa(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--dir", dir,
-		"--maxclients", "12000", "--daemonize", "no", "--repl-diskless-sync-delay", "0",
-	}, s.More...)}}
+	args := append([]string{"--maxclients", "12000", "--daemonize", "no"}, s.More...)
+	r := launch.NewRedis(l.group, child.Spec{Name: s.Name, Path: s.Path, Args: args, Log: l.LogPath(s.Name)}, dir, port)
 	if !s.NoConf {
-		r.Conf = filepath.Join(dir, "redis.conf")
-		if err := os.WriteFile(r.Conf, nil, 0o600); err != nil {
+		if err := r.CreateConf(); err != nil {
 			return nil, err
 		}
-		r.spec.Args = append([]string{r.Conf}, r.spec.Args...)
 	}
 	return r, r.Start(ctx)
-}
-
-// Start starts or restarts the process and waits until it replies to PING.
-func (r *Redis) Start(ctx context.Context) (err error) {
-	r.Process, err = r.lab.Launch(ctx, r.Addr, r.spec)
-	return err
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"runtime"
@@ -28,6 +29,8 @@ type Spec struct {
 	Env []string
 	// Log is the file to which standard output and standard error are appended.
 	Log string
+	// AwaitForks makes the process count as running until the children that it has forked have exited too.
+	AwaitForks bool
 	// OnEnd, if set, is called on one of the Group's goroutines after the process exits. Close waits for it.
 	OnEnd func(*Process)
 }
@@ -83,14 +86,17 @@ func (g *Group) Start(s Spec) (*Process, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", s.Name, err)
 	}
-	defer log.Close() // the child has its own descriptor
 	cmd := exec.Command(s.Path, s.Args...)
 	cmd.Dir, cmd.Env = s.Dir, s.Env
-	cmd.Stdout, cmd.Stderr = log, log
+	if cmd.Stdout = log; s.AwaitForks {
+		cmd.Stdout = io.MultiWriter(log) // not a file, so exec copies from a pipe, and Wait waits for all of its writers
+	}
+	cmd.Stderr = cmd.Stdout
 	cmd.SysProcAttr = attributes()
 	reply := make(chan error, 1)
 	g.requests <- startRequest{cmd: cmd, reply: reply}
 	if err := <-reply; err != nil {
+		log.Close()
 		return nil, fmt.Errorf("start %s: %w", s.Name, err)
 	}
 	p := &Process{name: s.Name, log: s.Log, cmd: cmd, done: make(chan struct{})}
@@ -99,6 +105,7 @@ func (g *Group) Start(s Spec) (*Process, error) {
 	go func() {
 		defer g.wg.Done()
 		p.wait()
+		log.Close()
 		if s.OnEnd != nil {
 			s.OnEnd(p)
 		}

@@ -1,4 +1,4 @@
-package child
+package child_test
 
 import (
 	"os"

@@ -1,4 +1,4 @@
-package child
+package child_test
 
 import (
 	"context"
@@ -11,14 +11,15 @@ import (
 	"testing"
 	"time"
 
+	"codis/admin/demo/child"
 	"codis/router/resp/resptest"
 )
 
 // TestMain lets the test binary act as the parent in TestChildrenDieWithParent.
 func TestMain(m *testing.M) {
 	if log := os.Getenv("CHILD_TEST_PARENT"); log != "" {
-		g := NewGroup()
-		p, err := g.Start(Spec{Name: "sleeper", Path: "sleep", Args: []string{"1000"}, Log: log})
+		g := child.NewGroup()
+		p, err := g.Start(child.Spec{Name: "sleeper", Path: "sleep", Args: []string{"1000"}, Log: log})
 		if err != nil {
 			panic(err)
 		}
@@ -29,14 +30,14 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func newGroup(t *testing.T) (*Group, string) {
+func newGroup(t *testing.T) (*child.Group, string) {
 	t.Helper()
-	g := NewGroup()
+	g := child.NewGroup()
 	t.Cleanup(func() { g.Close(t.Context()) })
 	return g, filepath.Join(t.TempDir(), "log")
 }
 
-func mustStart(t *testing.T, g *Group, s Spec) *Process {
+func mustStart(t *testing.T, g *child.Group, s child.Spec) *child.Process {
 	t.Helper()
 	p, err := g.Start(s)
 	if err != nil {
@@ -51,7 +52,7 @@ func TestCloseStopsAll(t *testing.T) {
 	g, log := newGroup(t)
 	var pids []int
 	for range 3 {
-		pids = append(pids, mustStart(t, g, Spec{Name: "sleeper", Path: "sleep", Args: []string{"1000"}, Log: log}).PID())
+		pids = append(pids, mustStart(t, g, child.Spec{Name: "sleeper", Path: "sleep", Args: []string{"1000"}, Log: log}).PID())
 	}
 	g.Close(t.Context())
 	g.Close(t.Context())
@@ -60,14 +61,14 @@ func TestCloseStopsAll(t *testing.T) {
 			t.Errorf("process %d is left", pid)
 		}
 	}
-	if _, err := g.Start(Spec{Name: "late", Path: "sleep", Log: log}); !errors.Is(err, ErrClosed) {
+	if _, err := g.Start(child.Spec{Name: "late", Path: "sleep", Log: log}); !errors.Is(err, child.ErrClosed) {
 		t.Errorf("Start after Close: got %v, want ErrClosed", err)
 	}
 }
 
 func TestCloseKillsWhatDoesNotStop(t *testing.T) {
 	g, log := newGroup(t)
-	p := mustStart(t, g, Spec{Name: "deaf", Path: "sh", Args: []string{"-c", "trap '' TERM; echo deaf; while :; do sleep 0.05; done"}, Log: log})
+	p := mustStart(t, g, child.Spec{Name: "deaf", Path: "sh", Args: []string{"-c", "trap '' TERM; echo deaf; while :; do sleep 0.05; done"}, Log: log})
 	waitForText(t, log, "deaf")
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
@@ -79,7 +80,7 @@ func TestCloseKillsWhatDoesNotStop(t *testing.T) {
 
 func TestDeathQuotesTheLog(t *testing.T) {
 	g, log := newGroup(t)
-	p := mustStart(t, g, Spec{Name: "server 7", Path: "sh", Args: []string{"-c", "echo no such port >&2; exit 3"}, Log: log})
+	p := mustStart(t, g, child.Spec{Name: "server 7", Path: "sh", Args: []string{"-c", "echo no such port >&2; exit 3"}, Log: log})
 	<-p.Done()
 	got := p.Death()
 	for _, want := range []string{"server 7", "exit status 3", "no such port", log} {
@@ -89,9 +90,17 @@ func TestDeathQuotesTheLog(t *testing.T) {
 	}
 }
 
+func TestAwaitForks(t *testing.T) {
+	g, log := newGroup(t)
+	<-mustStart(t, g, child.Spec{Name: "forker", Path: "sh", Args: []string{"-c", "(sleep 0.1; echo fork) &"}, Log: log, AwaitForks: true}).Done()
+	if got, err := os.ReadFile(log); string(got) != "fork\n" {
+		t.Errorf("the log has %q, %v; want the fork's output", got, err)
+	}
+}
+
 func TestStartErrors(t *testing.T) {
 	g, log := newGroup(t)
-	_, err := g.Start(Spec{Name: "nothing", Path: "/no/such/program", Log: log})
+	_, err := g.Start(child.Spec{Name: "nothing", Path: "/no/such/program", Log: log})
 	if err == nil || !strings.Contains(err.Error(), "nothing") {
 		t.Errorf("got %v, want an error that names the process", err)
 	}

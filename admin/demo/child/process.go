@@ -32,6 +32,9 @@ func (p *Process) PID() int { return p.cmd.Process.Pid }
 // Done returns a channel that is closed when the process has exited.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
+// Signal sends a signal. It returns an error if the process has exited.
+func (p *Process) Signal(sig os.Signal) error { return p.cmd.Process.Signal(sig) }
+
 // Stop sends SIGTERM and waits for the process to exit. It kills the process if ctx is done first.
 func (p *Process) Stop(ctx context.Context) {
 	// An error means that the process has already exited.

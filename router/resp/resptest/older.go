@@ -3,7 +3,6 @@ package resptest
 import (
 	"bytes"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"syscall"
@@ -14,10 +13,7 @@ import (
 // patched copy of the redis-server on the PATH, which must be version 7.0.15.
 func StartOlder(tb testing.TB, args ...string) *Server {
 	tb.Helper()
-	path, err := exec.LookPath("redis-server")
-	if err != nil {
-		tb.Fatalf("redis-server is not on the PATH; run `make deps` and add bin/tools to the PATH: %v", err)
-	}
+	path := serverPath(tb)
 	program := readFile(tb, path)
 	older := filepath.Join(tb.TempDir(), "redis-server")
 	patched := older

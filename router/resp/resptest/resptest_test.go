@@ -21,14 +21,14 @@ func TestServerLifecycle(t *testing.T) {
 	if _, err := s.Client(t).Do(ctx, "SET", "k", "v"); err != nil {
 		t.Fatal(err)
 	}
-	pid := s.Cmd.Process.Pid
+	pid := s.PID()
 	s.Kill()
 	s.Kill()
 	if _, err := resp.Dial(ctx, resp.ClientOptions{Addr: s.Addr}); err == nil {
 		t.Error("killed, and it still accepts")
 	}
 	s.Restart(t)
-	if s.Cmd.Process.Pid == pid {
+	if s.PID() == pid {
 		t.Error("the same process after Restart")
 	}
 	if r, err := s.Client(t).Do(ctx, "GET", "k"); err != nil || !r.IsNil() {
@@ -61,7 +61,7 @@ func TestServerPersistsWhenAsked(t *testing.T) {
 
 func TestServerEndsWithItsTest(t *testing.T) {
 	var pid int
-	t.Run("inner", func(t *testing.T) { pid = StartRedis(t).Cmd.Process.Pid })
+	t.Run("inner", func(t *testing.T) { pid = StartRedis(t).PID() })
 	if err := syscall.Kill(pid, 0); !errors.Is(err, syscall.ESRCH) {
 		t.Errorf("process %d is left over: %v", pid, err)
 	}

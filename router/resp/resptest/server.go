@@ -3,7 +3,6 @@
 package resptest
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"net"
@@ -18,7 +17,9 @@ import (
 	"testing"
 	"time"
 
+	"codis/admin/demo/child"
 	"codis/router/resp"
+	"codis/testdata/lab/launch"
 	"codis/testdata/lab/ports"
 )
 
@@ -26,87 +27,61 @@ import (
 // override the file.
 const WithFile = "with-file"
 
-// startTimeout is generous because the tests of several packages share a machine.
-const startTimeout = 20 * time.Second
-
-// Server is a redis-server process that a test has started.
-type Server struct {
-	// Addr is "127.0.0.1:Port".
-	Addr string
-	Port int
-	// Cmd is the running process. Restart replaces it.
-	Cmd *exec.Cmd
-	// Dir is the server's working directory, which survives a Restart.
-	Dir string
-
-	path   string
-	file   []string // the config file argument, if any
-	args   []string
-	exited chan struct{} // closed when Cmd has been waited for
-	output *bytes.Buffer // safe to read only after exited is closed
-}
+// Server is a redis-server process that a test has started. Kill is idempotent, and also waits for the server's forked children.
+type Server struct{ launch.Redis }
 
 // StartRedis starts a redis-server and waits until it responds. args are appended to its command line, for example "--requirepass",
 // "x". By default, persistence is off and a full sync starts immediately, without Redis 7's five-second delay. The server is killed
 // when the test ends.
 func StartRedis(tb testing.TB, args ...string) *Server {
 	tb.Helper()
+	return startAt(tb, serverPath(tb), ServerVersion(tb).known(args))
+}
+
+func serverPath(tb testing.TB) string {
+	tb.Helper()
 	path, err := exec.LookPath("redis-server")
 	if err != nil {
 		tb.Fatalf("redis-server is not on the PATH; run `make deps` and add bin/tools to the PATH: %v", err)
 	}
-	return startAt(tb, path, ServerVersion(tb).known(args))
+	return path
 }
 
 // startAt starts the server executable at path.
 func startAt(tb testing.TB, path string, args []string) *Server {
 	tb.Helper()
-	var err error
-	s := &Server{Dir: tb.TempDir(), path: path, args: args}
-	s.takeFile(tb)
-	tb.Cleanup(s.Kill)
-	for range 5 { // another process may take the port first
-		s.Port = FreePort(tb)
-		s.Addr = net.JoinHostPort("127.0.0.1", strconv.Itoa(s.Port))
-		if err = s.start(); err == nil {
+	dir, group := tb.TempDir(), child.NewGroup()
+	spec := child.Spec{Name: "redis-server", Path: path, Log: filepath.Join(tb.TempDir(), "log"), AwaitForks: true}
+	spec.Args = slices.DeleteFunc(append([]string{"--pidfile", filepath.Join(dir, "redis.pid")}, args...), func(arg string) bool { return arg == WithFile })
+	var s *Server
+	tb.Cleanup(func() {
+		if s != nil && s.Process != nil {
+			s.Kill()
+		}
+		group.Close(context.Background())
+	})
+	for tries := 1; ; tries++ { // another process may take the port first
+		s = &Server{*launch.NewRedis(group, spec, dir, FreePort(tb))}
+		if slices.Contains(args, WithFile) {
+			if err := s.CreateConf(); err != nil {
+				tb.Fatal(err)
+			}
+		}
+		err := s.Start(context.Background())
+		if err == nil {
 			return s
 		}
-		if !strings.Contains(err.Error(), "Address already in use") {
-			break
+		if tries == 5 || !strings.Contains(err.Error(), "Address already in use") {
+			tb.Fatalf("start redis-server: %v", err)
 		}
 	}
-	tb.Fatalf("start redis-server: %v", err)
-	return nil
-}
-
-// takeFile creates the configuration file if the arguments include WithFile.
-func (s *Server) takeFile(tb testing.TB) {
-	tb.Helper()
-	at := slices.Index(s.args, WithFile)
-	if at < 0 {
-		return
-	}
-	s.args = slices.Delete(slices.Clone(s.args), at, at+1)
-	s.file = []string{filepath.Join(s.Dir, "redis.conf")}
-	if err := os.WriteFile(s.file[0], nil, 0o600); err != nil {
-		tb.Fatal(err)
-	}
-}
-
-// Kill sends SIGKILL and waits for the process to exit. It is idempotent.
-func (s *Server) Kill() {
-	if s.Cmd == nil {
-		return
-	}
-	s.Cmd.Process.Kill()
-	<-s.exited
 }
 
 // Restart kills the process if it is running and starts a new one with the same port, directory and arguments.
 func (s *Server) Restart(tb testing.TB) {
 	tb.Helper()
 	s.Kill()
-	if err := s.start(); err != nil {
+	if err := s.Start(context.Background()); err != nil {
 		tb.Fatalf("restart redis-server on %s: %v", s.Addr, err)
 	}
 }
@@ -114,7 +89,7 @@ func (s *Server) Restart(tb testing.TB) {
 // RestartWith is like Restart with extra arguments, which later restarts keep.
 func (s *Server) RestartWith(tb testing.TB, args ...string) {
 	tb.Helper()
-	s.args = append(slices.Clone(s.args), args...)
+	s.Spec.Args = append(s.Spec.Args, args...)
 	s.Restart(tb)
 }
 
@@ -127,7 +102,7 @@ func (s *Server) Pause(tb testing.TB) {
 	}
 	// On a busy machine it could otherwise serve a request before the signal arrives.
 	WaitFor(tb, "the paused redis-server to stand still", func() bool {
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", s.Cmd.Process.Pid))
+		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", s.PID()))
 		return err != nil || strings.Contains(string(stat), ") T ")
 	})
 }
@@ -188,9 +163,9 @@ func (s *Server) Setting(tb testing.TB, name string) string {
 // Client connects to the server, using the "--requirepass" argument if there was one. The connection is closed when the test ends.
 func (s *Server) Client(tb testing.TB) *resp.Client {
 	tb.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), launch.Timeout)
 	defer cancel()
-	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: s.Addr, Password: s.password(), Timeout: startTimeout})
+	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: s.Addr, Password: s.Password(), Timeout: launch.Timeout})
 	if err != nil {
 		tb.Fatalf("connect to redis-server: %v", err)
 	}
@@ -198,79 +173,11 @@ func (s *Server) Client(tb testing.TB) *resp.Client {
 	return c
 }
 
-func (s *Server) password() string {
-	if i := slices.Index(s.args, "--requirepass"); i >= 0 && i+1 < len(s.args) {
-		return s.args[i+1]
-	}
-	return ""
-}
-
 func (s *Server) signal(tb testing.TB, sig syscall.Signal) {
 	tb.Helper()
-	if err := s.Cmd.Process.Signal(sig); err != nil {
+	if err := s.Signal(sig); err != nil {
 		tb.Fatalf("signal %v to redis-server on %s: %v", sig, s.Addr, err)
 	}
-}
-
-// start launches the process and waits until it answers PING. It leaves no process behind on error.
-func (s *Server) start() error {
-	args := append(slices.Clone(s.file), "--port", strconv.Itoa(s.Port), "--bind", "127.0.0.1", "--dir", s.Dir,
-		"--save", "", "--repl-diskless-sync-delay", "0", "--appendonly", "no", "--pidfile", filepath.Join(s.Dir, "redis.pid"))
-	cmd := exec.Command(s.path, append(args, s.args...)...)
-	output := new(bytes.Buffer)
-	cmd.Stdout, cmd.Stderr = output, output
-	cmd.SysProcAttr = dieWithParent()
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	exited := make(chan struct{})
-	s.Cmd, s.exited, s.output = cmd, exited, output
-	go func() { // Kill waits for this goroutine
-		cmd.Wait()
-		close(exited)
-	}()
-	return s.waitReady()
-}
-
-func (s *Server) waitReady() error {
-	deadline := time.Now().Add(startTimeout)
-	for {
-		err := s.ping()
-		if err == nil {
-			return nil
-		}
-		select {
-		case <-s.exited:
-			return fmt.Errorf("it exited: %s", s.output)
-		case <-time.After(10 * time.Millisecond): // there is no readiness notification
-		}
-		if time.Now().After(deadline) {
-			s.Kill()
-			return fmt.Errorf("no answer within %v: %w: %s", startTimeout, err, s.output)
-		}
-	}
-}
-
-// ping checks that this process answers, rather than another one that took the port.
-func (s *Server) ping() error {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: s.Addr, Password: s.password()})
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	if _, err = c.Do(ctx, "PING"); err != nil {
-		return err
-	}
-	info, err := c.Do(ctx, "INFO", "server")
-	if err != nil {
-		return err
-	}
-	if pid := resp.ParseInfo(info.Text())["process_id"]; pid != strconv.Itoa(s.Cmd.Process.Pid) {
-		return fmt.Errorf("another redis-server, process %s, has the port", pid)
-	}
-	return nil
 }
 
 // FreePort reserves a loopback port, and that port plus each offset, until the test ends.

@@ -10,6 +10,7 @@ import (
 
 	"codis/admin/demo/child"
 	"codis/testdata/lab"
+	"codis/testdata/lab/launch"
 )
 
 // diskCalls are the system calls with which a node stores its state. Its log and its sockets
@@ -33,7 +34,7 @@ func breakDisk(ctx context.Context, l *lab.Lab, pid int, f fault) (*brokenDisk, 
 		return nil, err
 	}
 	d := &brokenDisk{tracer: tracer, log: filepath.Join(l.Dir, "strace.log")}
-	if err := lab.WaitUntil(ctx, tracer, func() error { return d.logged(" attached") }); err != nil {
+	if err := launch.WaitUntil(ctx, tracer, func() error { return d.logged(" attached") }); err != nil {
 		return nil, fmt.Errorf("disk faults need permission to trace the node (root, or kernel.yama.ptrace_scope=0): %w", err)
 	}
 	return d, nil

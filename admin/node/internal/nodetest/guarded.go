@@ -152,7 +152,8 @@ func SwapFiles(t *testing.T, a, b *resptest.Server) {
 
 // SnapshotFiles copies a server's files, and returns a function that kills the server and restores them.
 func SnapshotFiles(t *testing.T, s *resptest.Server) (restore func()) {
-	saved := &resptest.Server{Dir: t.TempDir()}
+	saved := new(resptest.Server)
+	saved.Dir = t.TempDir()
 	Must(t, os.CopyFS(saved.Dir, os.DirFS(s.Dir)))
 	return func() { s.Kill(); SwapFiles(t, s, saved) }
 }
