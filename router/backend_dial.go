@@ -12,8 +12,8 @@ import (
 // dialOptions returns the options common to all server connections. The kernel accepts connections for a busy server, but
 // the handshake waits like any request, so backend-timeout applies to it.
 func (r *Router) dialOptions(at routing.Target) resp.ClientOptions {
-	limits := &r.table.Load().Limits
-	return resp.ClientOptions{Addr: at.Addr, User: at.User, Password: at.Password, TLS: at.TLS, DialTimeout: limits.DialTimeout, Timeout: limits.BackendTimeout}
+	t := r.table.Load()
+	return resp.ClientOptions{Addr: at.Addr, User: at.User, Password: t.Password(at), TLS: at.TLS, DialTimeout: t.Limits.DialTimeout, Timeout: t.Limits.BackendTimeout}
 }
 
 // dialTool opens a blocking connection to a server, for work on a goroutine.

@@ -30,7 +30,7 @@ type loop struct {
 	table *routing.Table
 	// lease is the lease's expiry time, on the same clock as now.
 	lease int64
-	// servers is parallel to table.Targets. byTarget indexes the same servers, so that they can be reused for the next table.
+	// servers is parallel to table.Targets. byTarget indexes the same servers by Target.Key, so that they can be reused for the next table.
 	servers  []*server
 	byTarget map[routing.Target]*server
 	// serverStats holds the metrics by server address. They outlive the connections.
@@ -209,6 +209,7 @@ func (l *loop) adopt(t *routing.Table) {
 	first := l.table.Epoch == 0 && t.Epoch > 0
 	relocated := l.table.Layout != t.Layout
 	renewed := l.table.Users != t.Users
+	previous := l.table
 	l.table = t
 	known := l.byTarget
 	counted := l.serverStats
@@ -216,16 +217,18 @@ func (l *loop) adopt(t *routing.Table) {
 	l.byTarget = make(map[routing.Target]*server, len(t.Targets))
 	l.servers = make([]*server, len(t.Targets))
 	for i, at := range t.Targets {
-		s := known[at]
+		s := known[at.Key()]
 		if s == nil {
 			s = &server{l: l, Target: at, stats: counted[at.Addr]}
+		} else if previous.Password(at) != at.Password {
+			s.failures, s.lastErr = 0, nil // the old password may have caused the back-off
 		}
 		if s.stats == nil {
 			s.stats = &stats.Server{Writes: l.r.writes.Counter(at.Addr, l.index)}
 		}
 		l.serverStats[at.Addr] = s.stats
-		delete(known, at)
-		l.servers[i], l.byTarget[at] = s, s
+		delete(known, at.Key())
+		l.servers[i], l.byTarget[at.Key()] = s, s
 	}
 	l.pauses.adoptHolds(t)
 	if relocated { // before any blocked client is served

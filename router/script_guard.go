@@ -135,7 +135,7 @@ func slotRules(caller *acl.User, p *topology.Placement, r *affinity.Request) []s
 
 // appendLogout appends the AUTH that restores a connection's own user. A user without a password accepts any.
 func appendLogout(dst []byte, b *backend) []byte {
-	return resp.AppendCommandStrings(dst, "AUTH", cmp.Or(b.srv.User, "default"), b.srv.Password)
+	return resp.AppendCommandStrings(dst, "AUTH", cmp.Or(b.srv.User, "default"), b.l.table.Password(b.srv.Target))
 }
 
 // checkLogout closes a connection that is still authenticated as a script's ACL user.

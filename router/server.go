@@ -185,7 +185,7 @@ func (s *server) forgetUnsettled(was routing.Role) {
 	s.unsettled = nil
 }
 
-// handOver is called when a server leaves the table. If only its credentials have changed, the new entry inherits the unsettled
+// handOver is called when a server leaves the table. If only its user or TLS settings have changed, the new entry inherits the unsettled
 // connections. Otherwise they are dropped.
 func (s *server) handOver() {
 	successor := s.successor()

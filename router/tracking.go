@@ -355,7 +355,7 @@ func (tr *tracker) adopt(t *routing.Table) {
 	}
 	moved := func(slot int) bool {
 		was, is := tr.l.table.Slots[slot], t.Slots[slot]
-		return tr.l.table.Placement != t.Placement || was == nil || is == nil || tr.l.table.Targets[was.Master] != t.Targets[is.Master]
+		return tr.l.table.Placement != t.Placement || was == nil || is == nil || tr.l.table.Targets[was.Master].Key() != t.Targets[is.Master].Key()
 	}
 	for s, keys := range tr.removeSlots(moved) {
 		s.push(invalidation(keys))

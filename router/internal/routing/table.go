@@ -44,6 +44,21 @@ type Target struct {
 	TLS            secure.Client
 }
 
+// Key returns the target without its password. A server keeps authenticated connections when its password changes, so the router
+// does too.
+func (t Target) Key() Target {
+	t.Password = ""
+	return t
+}
+
+// Password returns the current password for a target from an older table, or its own if the server has left.
+func (t *Table) Password(at Target) string {
+	if password, ok := t.passwords[at.Key()]; ok {
+		return password
+	}
+	return at.Password
+}
+
 // Route lists the servers of one group, as indexes into Table.Targets.
 type Route struct {
 	Group  int
@@ -88,6 +103,8 @@ type Table struct {
 	RESP3   bool
 	Stamps  topology.Stamps
 	Users   *Users
+	// passwords is indexed by Target.Key.
+	passwords map[Target]string
 }
 
 // Layout determines which keys can be used together. Slots that were computed under another layout are invalid.
@@ -162,6 +179,10 @@ func NewTable(s *topology.State, health map[string]Health, here Location) *Table
 			t.Relabel[id] = resp.AppendCommandStrings(nil, "EVAL", relabel, "2", fence.HeartbeatKey, fence.GroupKey,
 				position.Label(s.Label(id), group.Received), strconv.FormatUint(group.Promoted, 10))
 		}
+	}
+	t.passwords = make(map[Target]string, len(t.Targets))
+	for _, at := range t.Targets {
+		t.passwords[at.Key()] = at.Password
 	}
 	owning := make(map[int]bool, len(routes))
 	own := func(group int) {
