@@ -28,8 +28,8 @@ type Config struct {
 	Zone, Version string
 	// Secret is shared by all nodes of the cluster. The caller must ensure that it is empty only on loopback.
 	Secret string
-	// Token is a join token, which a new node without a Secret exchanges for the cluster secret. The secret is saved in SecretFile,
-	// from which the caller loads it on later starts.
+	// Token is a join token, which a new node without a Secret exchanges for the cluster secret. SecretFile stores that secret,
+	// and the secret of each rotation, which takes precedence over an older Secret. It defaults to the file "secret" in Dir.
 	Token, SecretFile string
 	// Join lists client addresses of any nodes of the cluster to join. It may be empty if the node is already a member.
 	Join []string

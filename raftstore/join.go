@@ -136,6 +136,9 @@ func (jn *joiner) joinAt(ctx context.Context, addr string) error {
 	if refused(err) {
 		return jn.local.abandonJoin(err)
 	}
+	if errors.Is(err, peer.ErrRefused) {
+		return fmt.Errorf("%w; %s", err, SecretAdvice)
+	}
 	if err != nil {
 		return err
 	}

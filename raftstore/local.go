@@ -15,6 +15,7 @@ import (
 // localNode owns this node's persistent identity and tracks its membership.
 type localNode struct {
 	*core
+	keys       *keyring
 	disk       *disk
 	runID      string // random per process; distinguishes copies of a directory
 	protection atomic.Pointer[topology.Protection]
@@ -242,7 +243,7 @@ func (ln *localNode) newIdentity() *identity {
 
 func (ln *localNode) peerConfig() peer.Config {
 	return peer.Config{
-		Addr: ln.cfg.PeerAddr, Secret: []byte(ln.cfg.Secret), TokenKey: ln.tokenKey,
+		Addr: ln.cfg.PeerAddr, Secret: []byte(ln.keys.current()[0]), TokenKey: ln.tokenKey,
 		Self:             peer.Identity{ID: ln.identity.NodeID, Incarnation: ln.identity.Incarnation},
 		HandshakeTimeout: ln.cfg.PeerTimeout, MaxPending: maxPending, Logger: ln.log,
 	}

@@ -2,8 +2,10 @@ package raftstore
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -88,6 +90,9 @@ func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 	}
 	if slices.Contains(args, any(raft.ErrLogNotFound)) {
 		severity = slog.LevelDebug // a joining node gets a snapshot instead of compacted entries
+	}
+	if slices.ContainsFunc(args, func(arg any) bool { err, _ := arg.(error); return errors.Is(err, net.ErrClosed) }) {
+		severity = slog.LevelDebug // this node has closed the connection itself, such as to retire a secret
 	}
 	if severity > slog.LevelDebug {
 		// Rate-limit per peer, which is the first attribute if there is one.

@@ -58,6 +58,9 @@ func (s *Store) open(ctx context.Context) error {
 			return fmt.Errorf("%s in %s contains passwords, but access cannot be restricted to its owner: %w", name, s.cfg.Dir, err)
 		}
 	}
+	if err := s.keys.load(); err != nil {
+		return err
+	}
 	hasLog, err := raft.HasExistingState(s.logs, s.logs, s.logs.snapshots)
 	if err != nil {
 		return fmt.Errorf("inspect the Raft log in %s: %w", s.cfg.Dir, err)
@@ -87,7 +90,7 @@ func (s *Store) open(ctx context.Context) error {
 	}
 	s.startRPC()
 	saveTables := func() { s.saver.run(s.ctx) }
-	for _, loop := range []func(){s.watch, s.leadership.run, s.events.observe, s.discovery.announce, s.renewer.keepLease, s.renewer.sendAcks, saveTables} {
+	for _, loop := range []func(){s.watch, s.keys.follow, s.leadership.run, s.events.observe, s.discovery.announce, s.renewer.keepLease, s.renewer.sendAcks, saveTables} {
 		s.spawn(loop)
 	}
 	if s.local.current().Phase == phaseJoining {
@@ -139,6 +142,7 @@ func (s *Store) openPort() error {
 		return err
 	}
 	s.peers.port = port
+	s.keys.attach(port)
 	if s.local.current().ClusterID != "" {
 		port.SetCluster(s.local.current().ClusterID)
 	}

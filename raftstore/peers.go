@@ -125,6 +125,7 @@ func (pc *peerClient) callJSON(ctx context.Context, into any, id string, args ..
 // receive the messages, and its vote would count twice.
 func (pc *peerClient) dial(ctx context.Context, id string, kind peer.Kind) (net.Conn, error) {
 	c, err := pc.dialByID(ctx, id, kind)
+	pc.local.keys.noteRejection(err)
 	if errors.Is(err, peer.ErrRecovered) {
 		pc.local.leave(ErrLeftBehind)
 	}

@@ -26,6 +26,8 @@ type peerStatus struct {
 	Epoch   uint64        `json:"epoch"`   // epoch of the published table
 	// Required is the client authentication that the node requires of a new member.
 	Required topology.Protection `json:"required,omitzero"`
+	// OldSecret reports that the node still accepts the previous cluster secret.
+	OldSecret bool `json:"old_secret,omitempty"`
 }
 
 // startRPC serves these commands on authenticated peer connections:
@@ -103,7 +105,7 @@ func writeReply(conn redcon.Conn, reply any, err error) {
 func (s *Store) serveStatus(context.Context, redcon.Conn, [][]byte) (any, error) {
 	return peerStatus{
 		Node: s.self, Leader: s.leaderID(), Applied: s.table.applied.Load(), Epoch: s.state().Epoch,
-		Required: s.state().Protection().Union(*s.local.protection.Load()),
+		Required: s.state().Protection().Union(*s.local.protection.Load()), OldSecret: len(s.keys.current()) > 1,
 	}, nil
 }
 
@@ -203,5 +205,5 @@ func (s *Store) serveRedeem(ctx context.Context, conn redcon.Conn, args [][]byte
 	if err == nil {
 		err = outcome.Err()
 	}
-	return []byte(s.cfg.Secret), err
+	return []byte(s.keys.current()[0]), err
 }

@@ -56,6 +56,8 @@ type Status struct {
 	JoinError error
 	// DiskError is the result of Store.DiskError.
 	DiskError error
+	// LockedOut reports that this node has no lease, and that another node rejects its cluster secret.
+	LockedOut bool
 	// Removed reports whether this node was removed from its cluster.
 	Removed bool
 }
@@ -87,7 +89,7 @@ func (s *Store) Status() Status {
 		ID:       s.self.ID,
 		Term:     s.raft.CurrentTerm(),
 		LeaderID: s.leaderID(), LastContact: -1, LeaseLeft: s.lease.Left(s.now()), Joined: s.local.joined.Load(), Removed: s.local.removed.Load(),
-		DiskError: s.DiskError(),
+		DiskError: s.DiskError(), LockedOut: s.keys.lockedOut(),
 	}
 	if err := s.joiner.lastError.Load(); err != nil && !status.Joined {
 		status.JoinError = *err

@@ -19,6 +19,7 @@ import (
 // Store is one node's replica of the cluster state. It wires together the parts that DESIGN.md describes.
 type Store struct {
 	*core
+	keys       *keyring
 	local      *localNode
 	events     *raftEvents
 	peers      *peerClient
@@ -42,7 +43,8 @@ func newStore(cfg Config) *Store {
 	co := &core{cfg: cfg, log: cfg.Logger.With("component", "raftstore"), raftLines: &repeats{last: map[string]time.Time{}}, failed: make(chan struct{})}
 	co.ctx, co.cancel = context.WithCancelCause(context.Background())
 	s := &Store{core: co, closed: make(chan struct{})}
-	s.local = &localNode{core: co, runID: rand.Text()}
+	s.keys = &keyring{core: co}
+	s.local = &localNode{core: co, keys: s.keys, runID: rand.Text()}
 	s.events = &raftEvents{core: co, unreachable: map[string]struct{}{}}
 	s.peers = &peerClient{core: co, local: s.local, contacts: contacts{met: map[string]lastContact{}}}
 	s.presence = &presenceService{core: co, peers: s.peers}
@@ -203,6 +205,3 @@ func (s *Store) RenewedAt() int64 { return s.lease.RenewedAt() }
 //
 // The first call also covers earlier processes with the same directory: their requests must be finished too.
 func (s *Store) Acked(epoch uint64) { s.renewer.acknowledge(epoch) }
-
-// HasSecret reports whether a cluster secret was configured or obtained with a token.
-func (s *Store) HasSecret() bool { return s.cfg.Secret != "" }

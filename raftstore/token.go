@@ -28,8 +28,7 @@ func (jn *joiner) redeem(ctx context.Context) error {
 	for {
 		secret, err := jn.redeemAnywhere(ctx, name, key)
 		if err == nil {
-			jn.cfg.Secret = secret
-			return saveSecret(jn.cfg.SecretFile, secret)
+			return jn.local.keys.adopt(topology.Rotation{New: secret, Step: topology.RotationDone})
 		}
 		if final(err) {
 			return err
@@ -41,7 +40,7 @@ func (jn *joiner) redeem(ctx context.Context) error {
 		case <-time.After(jn.cfg.RetryMin):
 		case <-ctx.Done():
 			if errors.Is(why, peer.ErrToken) {
-				return fmt.Errorf("%w; it belongs to another cluster or expired more than a day ago: create a new one with CODIS.NODE TOKEN", why)
+				return fmt.Errorf("%w; it belongs to another cluster, predates a rotation of the cluster secret, or expired more than a day ago: create a new one with CODIS.NODE TOKEN", why)
 			}
 			return fmt.Errorf("%w; restart the node with the same token", why)
 		}
@@ -78,11 +77,4 @@ func (jn *joiner) redeemAt(ctx context.Context, addr, name, key string) (secret 
 		return "", jn.local.abandonJoin(err)
 	}
 	return string(reply), err
-}
-
-func saveSecret(path, secret string) error {
-	if err := replaceFile(path, []byte(secret)); err != nil {
-		return fmt.Errorf("save the cluster secret in %s: %w", path, err)
-	}
-	return nil
 }

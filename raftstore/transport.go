@@ -76,11 +76,11 @@ func (t *transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 const keptConnections = 2
 
 // retryStale retries an idempotent RPC that failed on a closed pooled connection. Raft does not detect stale connections, so a
-// restarted node would miss a vote request.
+// restarted node would miss a vote request, and the end of a secret's rotation would fail a heartbeat.
 func retryStale(send func() error) error {
 	err := send()
 	for range keptConnections {
-		if !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.EPIPE) {
+		if !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, net.ErrClosed) {
 			break
 		}
 		err = send()
@@ -121,7 +121,7 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	if len(args.Entries) > 0 {
 		t.awaitCommit(id, args)
 	}
-	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
+	err := retryStale(func() error { return t.NetworkTransport.AppendEntries(id, target, args, resp) })
 	var stored *bool
 	if len(args.Entries) > 0 {
 		stored = &resp.Success
@@ -160,7 +160,7 @@ const (
 
 func reasonOf(err error) LaggardReason {
 	switch {
-	case errors.Is(err, peer.ErrSecret):
+	case errors.Is(err, peer.ErrSecret), errors.Is(err, peer.ErrRefused):
 		return ReasonSecret
 	case errors.Is(err, peer.ErrOtherCluster):
 		return ReasonOtherCluster

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -106,30 +107,32 @@ func (h hello) append(dst []byte) ([]byte, error) {
 	return dst, nil
 }
 
-// challenge runs the server side of the handshake. It returns the authenticated connection and the client's hello.
-func (p *Port) challenge(raw net.Conn) (net.Conn, hello, error) {
+// challenge runs the server side of the handshake. It returns the authenticated connection.
+func (p *Port) challenge(raw net.Conn) (*conn, error) {
 	if err := raw.SetDeadline(time.Now().Add(p.cfg.HandshakeTimeout)); err != nil {
-		return nil, hello{}, err
+		return nil, err
 	}
 	nonce := markedNonce()
 	if _, err := raw.Write(nonce[:]); err != nil {
-		return nil, hello{}, err
+		return nil, err
 	}
 	h, text, err := readHello(raw)
 	if err != nil {
-		return nil, hello{}, err
+		return nil, err
 	}
 	var mac [macSize]byte
 	if _, err := io.ReadFull(raw, mac[:]); err != nil {
-		return nil, hello{}, err
+		return nil, err
 	}
-	key, err := p.keyFor(h)
+	keys, err := p.keysFor(h)
 	if err != nil {
-		return nil, hello{}, err
+		return nil, err
 	}
-	if !hmac.Equal(mac[:], macOf(key, labelClient, nonce[:], text)) {
-		return nil, hello{}, ErrSecret
+	at := slices.IndexFunc(keys, func(key []byte) bool { return hmac.Equal(mac[:], macOf(key, labelClient, nonce[:], text)) })
+	if at < 0 {
+		return nil, ErrSecret
 	}
+	key := keys[at]
 	v := p.judge(text[0], h)
 	reply := []byte{byte(v)}
 	names := []string{p.cfg.Self.ID, p.cfg.Self.Incarnation}
@@ -141,23 +144,23 @@ func (p *Port) challenge(raw net.Conn) (net.Conn, hello, error) {
 	}
 	reply = append(reply, macOf(key, labelServer, nonce[:], text, reply)...)
 	if _, err := raw.Write(reply); err != nil {
-		return nil, hello{}, err
+		return nil, err
 	}
 	if v != verdictWelcome {
-		return nil, hello{}, fmt.Errorf("node %s: %w", h.from, v.err())
+		return nil, fmt.Errorf("node %s: %w", h.from, v.err())
 	}
 	if h.kind&withTLS != 0 {
 		if raw, err = encrypt(tls.Server(raw, p.own.config(h.certificate))); err != nil {
-			return nil, hello{}, fmt.Errorf("node %s: %w", h.from, err)
+			return nil, fmt.Errorf("node %s: %w", h.from, err)
 		}
 	}
-	return raw, h, raw.SetDeadline(time.Time{})
+	return &conn{Conn: raw, port: p, from: h.from, kind: h.Kind(), secret: key}, raw.SetDeadline(time.Time{})
 }
 
-// keyFor returns the MAC key for a client: the secret or a token's key.
-func (p *Port) keyFor(h hello) ([]byte, error) {
+// keysFor returns the MAC keys that a client may use: the secrets, or a token's key.
+func (p *Port) keysFor(h hello) ([][]byte, error) {
 	if h.Kind() != KindToken {
-		return p.cfg.Secret, nil
+		return p.currentSecrets(), nil
 	}
 	if h.kind&withTLS == 0 || p.cfg.TokenKey == nil {
 		return nil, ErrToken
@@ -166,7 +169,7 @@ func (p *Port) keyFor(h hello) ([]byte, error) {
 	if len(key) == 0 {
 		return nil, ErrToken
 	}
-	return key, nil
+	return [][]byte{key}, nil
 }
 
 // judge decides whether to accept an authenticated client.
@@ -186,7 +189,7 @@ func (p *Port) judge(theirs byte, h hello) verdict {
 }
 
 // introduce runs the client side of the handshake and returns the authenticated connection.
-func (p *Port) introduce(raw net.Conn, to Identity, kind Kind) (net.Conn, error) {
+func (p *Port) introduce(raw net.Conn, secret []byte, to Identity, kind Kind) (net.Conn, error) {
 	cluster := p.clusterID.Load()
 	if cluster == nil {
 		return nil, ErrOtherCluster
@@ -202,7 +205,7 @@ func (p *Port) introduce(raw net.Conn, to Identity, kind Kind) (net.Conn, error)
 		kind: byte(kind), nonce: newNonce(),
 		cluster: *cluster, from: p.cfg.Self.ID, wanted: to.ID, wantedIncarn: to.Incarnation, token: p.cfg.Token,
 	}
-	secured := len(p.cfg.Secret) > 0 && isMarked(nonce[:]) // a cluster without a secret is loopback-only
+	secured := len(secret) > 0 && isMarked(nonce[:]) // a cluster without a secret is loopback-only
 	if kind == KindToken && !secured {
 		return nil, ErrVersion
 	}
@@ -213,14 +216,14 @@ func (p *Port) introduce(raw net.Conn, to Identity, kind Kind) (net.Conn, error)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := raw.Write(append(bytes.Clone(text), macOf(p.cfg.Secret, labelClient, nonce[:], text)...)); err != nil {
+	if _, err := raw.Write(append(bytes.Clone(text), macOf(secret, labelClient, nonce[:], text)...)); err != nil {
 		return nil, err
 	}
 	names := make([]string, 2, 3)
 	if secured {
 		names = names[:3]
 	}
-	v, err := p.readVerdict(raw, nonce[:], text, names)
+	v, err := readVerdict(raw, secret, nonce[:], text, names)
 	switch {
 	case kind == KindToken && errors.Is(err, ErrRefused):
 		return nil, ErrToken
@@ -240,7 +243,7 @@ func (p *Port) introduce(raw net.Conn, to Identity, kind Kind) (net.Conn, error)
 }
 
 // readVerdict reads and verifies the server's response, and stores its strings in names.
-func (p *Port) readVerdict(raw net.Conn, nonce, text []byte, names []string) (verdict, error) {
+func readVerdict(raw net.Conn, secret, nonce, text []byte, names []string) (verdict, error) {
 	reply := make([]byte, 1, 1+3*256)
 	if _, err := io.ReadFull(raw, reply); err != nil {
 		return 0, refused(err)
@@ -255,7 +258,7 @@ func (p *Port) readVerdict(raw net.Conn, nonce, text []byte, names []string) (ve
 	if _, err := io.ReadFull(raw, mac[:]); err != nil {
 		return 0, refused(err)
 	}
-	if !hmac.Equal(mac[:], macOf(p.cfg.Secret, labelServer, nonce, text, reply)) {
+	if !hmac.Equal(mac[:], macOf(secret, labelServer, nonce, text, reply)) {
 		return 0, ErrSecret
 	}
 	return verdict(reply[0]), nil

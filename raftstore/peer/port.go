@@ -38,7 +38,7 @@ type Identity struct {
 type Config struct {
 	// Addr is the address to bind, host:port; port 0 lets the system choose.
 	Addr string
-	// Secret is the cluster's secret; it may be empty.
+	// Secret is the cluster's secret; it may be empty. Port.SetSecrets replaces it.
 	Secret []byte
 	// Token is the name of a join token, for Visit. If set, Secret is that token's key.
 	Token string
@@ -60,6 +60,7 @@ type Port struct {
 	ln        net.Listener
 	own       ownCertificate
 	clusterID atomic.Pointer[string]
+	secrets   atomic.Pointer[[][]byte] // nil until SetSecrets
 	raft, rpc *queue
 	newcomers *queue
 
@@ -180,7 +181,7 @@ func (p *Port) addPending(raw net.Conn) bool {
 
 // welcome authenticates a connection and passes it to the listener for its kind.
 func (p *Port) welcome(raw net.Conn) {
-	conn, greeting, err := p.challenge(raw)
+	c, err := p.challenge(raw)
 	p.mu.Lock()
 	delete(p.pending, raw)
 	p.mu.Unlock()
@@ -189,11 +190,10 @@ func (p *Port) welcome(raw net.Conn) {
 		p.logRejected(raw, err)
 		return
 	}
-	c := p.track(conn, greeting.from)
-	if c == nil {
+	if !p.track(c) {
 		return
 	}
-	queue := map[Kind]*queue{KindRaft: p.raft, KindRPC: p.rpc, KindToken: p.newcomers}[greeting.Kind()]
+	queue := map[Kind]*queue{KindRaft: p.raft, KindRPC: p.rpc, KindToken: p.newcomers}[c.kind]
 	if !queue.put(c) {
 		c.Close()
 	}
@@ -211,14 +211,14 @@ func (p *Port) logRejected(raw net.Conn, err error) {
 
 // Dial connects to addr and fails unless the node there has the given identity. An empty incarnation matches any.
 func (p *Port) Dial(ctx context.Context, addr string, to Identity, kind Kind) (net.Conn, error) {
-	raw, err := p.dial(ctx, addr, to, kind)
+	c, err := p.dial(ctx, addr, to, kind)
 	if err != nil {
 		return nil, err
 	}
-	if c := p.track(raw, to.ID); c != nil {
-		return c, nil
+	if !p.track(c) {
+		return nil, fmt.Errorf("dial peer %s: %w", to.ID, net.ErrClosed)
 	}
-	return nil, fmt.Errorf("dial peer %s: %w", to.ID, net.ErrClosed)
+	return c, nil
 }
 
 // Visit is Dial for a node whose own port is not open yet. The caller must close the
@@ -234,16 +234,34 @@ func Visit(ctx context.Context, cfg Config, cluster, addr string, to Identity) (
 	if cfg.Token != "" {
 		kind = KindToken
 	}
-	return p.dial(ctx, addr, to, kind)
+	c, err := p.dial(ctx, addr, to, kind)
+	if err != nil {
+		return nil, err
+	}
+	return c.Conn, nil
 }
 
-func (p *Port) dial(ctx context.Context, addr string, to Identity, kind Kind) (net.Conn, error) {
+// dial connects with the first secret that the peer accepts.
+func (p *Port) dial(ctx context.Context, addr string, to Identity, kind Kind) (*conn, error) {
+	var err error
+	for _, secret := range p.currentSecrets() {
+		c := &conn{port: p, from: to.ID, kind: kind, secret: secret}
+		if c.Conn, err = p.dialWith(ctx, secret, addr, to, kind); err == nil {
+			return c, nil
+		} else if !errors.Is(err, ErrRefused) {
+			break
+		}
+	}
+	return nil, err
+}
+
+func (p *Port) dialWith(ctx context.Context, secret []byte, addr string, to Identity, kind Kind) (net.Conn, error) {
 	raw, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, fmt.Errorf("dial peer %s: %w", to.ID, err)
 	}
 	stop := context.AfterFunc(ctx, func() { raw.Close() })
-	c, err := p.introduce(raw, to, kind)
+	c, err := p.introduce(raw, secret, to, kind)
 	if !stop() && err == nil {
 		err = context.Cause(ctx)
 	}
@@ -254,18 +272,17 @@ func (p *Port) dial(ctx context.Context, addr string, to Identity, kind Kind) (n
 	return c, nil
 }
 
-// track wraps a connection, so that Port.Close closes it. It returns nil when the
-// port is closed already.
-func (p *Port) track(raw net.Conn, from string) *conn {
-	c := &conn{Conn: raw, port: p, from: from}
+// track registers a connection, so that Close and SetSecrets can close it. It closes the connection and returns false if one of
+// them was called during the handshake.
+func (p *Port) track(c *conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.closed {
-		raw.Close()
-		return nil
+	if p.closed || !p.accepts(c) {
+		c.Conn.Close()
+		return false
 	}
 	p.conns[c] = struct{}{}
-	return c
+	return true
 }
 
 // conn is an authenticated connection.
@@ -273,7 +290,10 @@ type conn struct {
 	net.Conn
 	port *Port
 	from string
-	once sync.Once
+	kind Kind
+	// secret is the key with which the handshake was authenticated.
+	secret []byte
+	once   sync.Once
 }
 
 // From returns the ID of the remote node. c must have been accepted or dialed by a Port.

@@ -170,7 +170,7 @@ func TestPeersWithoutTLS(t *testing.T) {
 		t.Fatal(err)
 	}
 	raw.Write(append(bytes.Clone(text), macOf(server.cfg.Secret, labelClient, nonce[:], text)...))
-	if v, err := server.readVerdict(raw, nonce[:], text, make([]string, 2)); err != nil || v != verdictWelcome {
+	if v, err := readVerdict(raw, server.cfg.Secret, nonce[:], text, make([]string, 2)); err != nil || v != verdictWelcome {
 		t.Fatalf("verdict %d, %v", v, err)
 	}
 	if reply, err := Call(t.Context(), raw, "HELLO"); err != nil || string(reply) != "a says HELLO" {
@@ -385,7 +385,7 @@ func FuzzChallenge(f *testing.F) {
 			got <- all
 		}()
 		done := make(chan error, 1)
-		go func() { _, _, err := p.challenge(limited{b, bytes.NewReader(data)}); b.Close(); done <- err }()
+		go func() { _, err := p.challenge(limited{b, bytes.NewReader(data)}); b.Close(); done <- err }()
 		if err := <-done; err == nil {
 			t.Fatal("an unauthenticated client has passed")
 		}
@@ -420,5 +420,32 @@ func TestLengthsDoNotWrap(t *testing.T) {
 		if reply, err := io.ReadAll(conn); err != nil || !bytes.HasPrefix(reply, []byte("-ERR Protocol error")) {
 			t.Errorf("%q: got %q, %v", request, reply, err)
 		}
+	}
+}
+
+// TestSecretsOverlap checks that nodes connect while they share any secret, and that retiring a secret closes only its connections.
+func TestSecretsOverlap(t *testing.T) {
+	t.Parallel()
+	ahead, behind, done := newPort(t, "ahead", "c1", "old"), newPort(t, "behind", "c1", "old"), newPort(t, "done", "c1", "new")
+	ahead.SetSecrets([]byte("new"), []byte("old"))
+	dial := func(from, to *Port, secret string) net.Conn {
+		c, err := from.Dial(t.Context(), to.Addr(), to.cfg.Self, KindRPC)
+		if err == nil {
+			_, err = Call(t.Context(), c, "PING")
+		}
+		if err != nil || !UsesSecret(c, []byte(secret)) {
+			t.Fatalf("%s to %s: got %v, want a connection with the %s secret", from.cfg.Self.ID, to.cfg.Self.ID, err, secret)
+		}
+		return c
+	}
+	valid := map[net.Conn]bool{dial(ahead, behind, "old"): false, dial(behind, ahead, "old"): false, dial(ahead, done, "new"): true, dial(done, ahead, "new"): true}
+	ahead.SetSecrets([]byte("new"))
+	for c, want := range valid {
+		if _, err := Call(t.Context(), c, "PING"); (err == nil) != want {
+			t.Errorf("connection to %s: got %v, want open to be %v", From(c), err, want)
+		}
+	}
+	if _, err := behind.Dial(t.Context(), ahead.Addr(), ahead.cfg.Self, KindRPC); !errors.Is(err, ErrRefused) {
+		t.Errorf("the retired secret: got %v, want %v", err, ErrRefused)
 	}
 }

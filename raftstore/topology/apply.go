@@ -40,6 +40,7 @@ func Apply(s *State, index uint64, c Command) (*State, Outcome) {
 		next.Epoch = index
 		next.restamp(s)
 		next.settleFleet()
+		next.settlePasswords()
 		if what := c.Body.describe(next); what != "" {
 			next.History = appendBounded(next.History, Change{Epoch: index, At: c.At, Who: clip(c.Who), What: clip(what)}, MaxHistory)
 		}

@@ -28,6 +28,7 @@ func bodies() []Body {
 		ServerAttach{Group: 1, Server: server}, ServerDetach{Group: 1, Addr: "127.0.0.1:7001", Force: true}, ServerUpdate{Group: 1, Server: server},
 		SlotsAssign{Ranges: []SlotRange{{Start: 1, End: 2, Group: 1}}}, SettingSet{Name: "timeout", Value: "5s"}, SettingsSet{Settings: []SettingSet{{Name: "timeout", Value: "5s"}}},
 		BackupDone{Location: "h:/b"},
+		RotationBegin{Kind: SecretServers, New: "new", Force: true}, RotationAdvance{Kind: SecretServers, Epoch: 3, Skipped: "node n2"},
 		UserSet{Name: "ann", Rules: "on", Was: "off", Extended: true},
 		TokenAdd{Name: "aaaaaaaa", Key: strings.Repeat("a", 64), Until: 5}, TokenUse{Name: "aaaaaaaa", Node: "n2", Incarnation: "i2"},
 		JobCreate{Kind: JobMigrate, Moves: moves, Options: JobOptions{KeysPerSecond: 1, BytesPerSecond: 2, Consent: true, Separate: true}},

@@ -27,7 +27,7 @@ type Layout struct {
 	Revision uint64 `json:"revision,omitempty"`
 	// Replicas is the number of replicas per managed group.
 	Replicas int `json:"replicas,omitempty"`
-	// Password and Databases apply to all managed servers, and are set once.
+	// Password and Databases apply to all managed servers. The first scale sets them, and only a rotation changes Password.
 	Password  string `json:"password,omitempty"`
 	Databases int    `json:"databases,omitempty"`
 	// Config overrides the defaults of ServerSettings on all servers. Trial overrides one setting on a single server.

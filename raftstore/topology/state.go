@@ -38,6 +38,8 @@ type State struct {
 	Affinities []Affinity `json:"affinities,omitempty"`
 	// Fleet describes the managed servers.
 	Fleet Fleet `json:"fleet,omitzero"`
+	// Rotations holds the generated cluster secret, and the progress of replacing a secret.
+	Rotations Rotations `json:"rotations,omitzero"`
 	// Backup is the last verified backup.
 	Backup Backup `json:"backup,omitzero"`
 	// Stamps lets SCAN detect invalidated cursors.
