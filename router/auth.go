@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"codis/internal/usertext"
@@ -22,15 +24,45 @@ const (
 )
 
 // Passwords holds the node's passwords. See Config.Password and Config.AdminPassword.
-type Passwords struct{ Client, Admin string }
+type Passwords struct {
+	Client, Admin string
+	// OldClient and OldAdmin, if set, are accepted too, so that clients can change over gradually.
+	OldClient, OldAdmin string
+}
+
+// passwordState holds the node's passwords, and tracks the use of the old ones.
+type passwordState struct {
+	atomic.Pointer[Passwords]
+	client, admin password.Checker
+	seed          maphash.Seed // for password.Fingerprint
+}
 
 // SetPasswords changes the passwords at run time. As in Redis, authenticated clients stay connected.
 func (r *Router) SetPasswords(p Passwords) { r.passwords.Store(&p) }
 
+// OldPasswordUsage returns the use of Passwords.OldClient and Passwords.OldAdmin on this node.
+func (r *Router) OldPasswordUsage(ctx context.Context) (client, admin password.Usage, err error) {
+	p := r.passwords.Load()
+	client, admin = r.passwords.client.Usage(p.OldClient), r.passwords.admin.Usage(p.OldAdmin)
+	oldClient, oldAdmin := password.Fingerprint(r.passwords.seed, p.OldClient), password.Fingerprint(r.passwords.seed, p.OldAdmin)
+	var clients, admins atomic.Int64
+	err = (&clientCommand{r: r}).each(ctx, func(s *session) {
+		switch s.login {
+		case login{user: userDefault, password: oldClient}:
+			clients.Add(1)
+		case login{user: userAdmin, password: oldAdmin}:
+			admins.Add(1)
+		}
+	})
+	client.Connections, admin.Connections = int(clients.Load()), int(admins.Load())
+	return client, admin, err
+}
+
 // login is a session's identity and permissions.
 type login struct {
-	user    user
-	account *acl.User // nil for the users configured by the node's flags
+	user     user
+	password uint32    // the fingerprint of the node password that was given
+	account  *acl.User // nil for the users configured by the node's flags
 }
 
 // user is the kind of user that a client has authenticated as.
@@ -80,19 +112,16 @@ func (lg *login) checkPassword(s *session, user string, given []byte) (refusal [
 		s.limit()
 		return nil
 	}
-	known := s.l.r.passwords.Load()
-	want, free := known.Client, known.Client == ""
-	if user == users.Admin {
-		want, free = known.Admin, false
-	}
-	same := password.Equal(given, want)
-	if user != "default" && (user != users.Admin || want == "") || !free && !same {
+	state := &s.l.r.passwords
+	known, kind := state.Load(), userDefault
+	switch {
+	case user == users.Default && (known.Client == "" || state.client.Check(given, known.Client, known.OldClient, s.addr)):
+	case user == users.Admin && state.admin.Check(given, known.Admin, known.OldAdmin, s.addr):
+		kind = userAdmin
+	default:
 		return []byte(wrongPassText)
 	}
-	lg.account = nil
-	if lg.user = userDefault; user == users.Admin {
-		lg.user = userAdmin
-	}
+	*lg = login{user: kind, password: password.Fingerprint(state.seed, string(given))}
 	s.limit()
 	return nil
 }
@@ -323,6 +352,6 @@ func (lg *login) manageUsers(s *session, cmd *command.Command, args [][]byte) {
 		})
 	default:
 		own := r.passwords.Load()
-		s.respondAs(cmd, users.NewList(s.l.table.Users, own.Client, own.Admin).Serve(cmd, args))
+		s.respondAs(cmd, users.NewList(s.l.table.Users, []string{own.Client, own.OldClient}, []string{own.Admin, own.OldAdmin}).Serve(cmd, args))
 	}
 }

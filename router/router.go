@@ -12,6 +12,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"iter"
 	"log/slog"
 	"maps"
@@ -135,7 +136,7 @@ type Router struct {
 	log     *slog.Logger
 	started time.Time
 	// passwords is initialized from cfg and replaced by SetPasswords.
-	passwords atomic.Pointer[Passwords]
+	passwords passwordState
 	loops     []*loop
 	// table is the newest table, which all loops adopt. It is never nil.
 	table atomic.Pointer[routing.Table]
@@ -217,6 +218,7 @@ func New(cfg Config, admin Admin) (*Router, error) {
 		started: time.Now(), state: new(topology.State), pubsubQueries: make(chan struct{}, maxPubSubQueries),
 		buffered: make([]atomic.Int64, cfg.Loops), files: clientFiles(), served: make([]atomic.Pointer[stats.Totals], cfg.Loops),
 	}
+	r.passwords.seed = maphash.MakeSeed()
 	r.SetPasswords(Passwords{Client: cfg.Password, Admin: cfg.AdminPassword})
 	if r.cfg.Clock == nil {
 		r.cfg.Clock = func() int64 { return int64(time.Since(r.started)) }

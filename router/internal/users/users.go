@@ -22,22 +22,24 @@ const (
 // List holds the built-in users, followed by the cluster's.
 type List []*acl.User
 
-// NewList returns the users of a node.
-func NewList(cluster *routing.Users, password, adminPassword string) (list List) {
-	add := func(name, password string, role acl.Role) {
+// NewList returns the users of a node. Each list of passwords starts with the current one, and empty ones are unset.
+func NewList(cluster *routing.Users, client, admin []string) (list List) {
+	add := func(name string, passwords []string, role acl.Role) {
 		login := "nopass"
-		if password != "" {
-			login = "#" + acl.Hash(password)
+		for _, password := range passwords {
+			if password != "" {
+				login += " #" + acl.Hash(password) // clears nopass
+			}
 		}
 		if user, err := acl.Parse(name, "on "+login+" ~* &* +@all role:"+role.String()); err == nil {
 			list = append(list, user)
 		}
 	}
-	if adminPassword == "" {
-		add(Default, password, acl.RoleAdmin)
+	if admin[0] == "" {
+		add(Default, client, acl.RoleAdmin)
 	} else {
-		add(Default, password, acl.RoleRead)
-		add(Admin, adminPassword, acl.RoleAdmin)
+		add(Default, client, acl.RoleRead)
+		add(Admin, admin, acl.RoleAdmin)
 	}
 	for _, name := range slices.Sorted(maps.Keys(cluster.ByName)) {
 		list = append(list, cluster.ByName[name])
