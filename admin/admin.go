@@ -43,6 +43,7 @@ type Config struct {
 	Promoter Promoter
 	Redis    Redis
 	Safety   Safety
+	Secrets  SecretSources
 	// Fleet controls the managed servers. It may be nil.
 	Fleet *fleet.Controller
 	// Health returns the local probe results by server address. A server's role is unknown if it was observed before the group's
@@ -284,7 +285,7 @@ type none struct{}
 func Operations() []*Operation {
 	var list []*Operation
 	for _, topic := range [][]Operation{infoOperations(), slotOperations(), nodeOperations(), drainOperations(), groupOperations(), keptOperations(), scaleOperations(), serverOperations(), assignOperations(),
-		migrateOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), historyOperations(), requestOperations(), importOperations(), backupOperations(), helpOperations()} {
+		migrateOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), secretOperations(), historyOperations(), requestOperations(), importOperations(), backupOperations(), helpOperations()} {
 		for _, op := range topic {
 			op.Args = operation.ArgsOf(op.Do.Request, nil)
 			list = append(list, &op)

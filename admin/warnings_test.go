@@ -127,7 +127,7 @@ func TestWarnings(t *testing.T) {
 		{"neither leader nor lease", func(o *Observation) { o.Status.LeaderID, o.Status.LeaseLeft = "", 0 }, "critical", []string{"no-leader", "no-lease"}, "there is no leader"},
 		{"node with another secret", func(o *Observation) {
 			o.Status.Unreachable, o.Status.Laggards = []string{"n2"}, []raftstore.Laggard{{ID: "n2", Silent: true, Why: "wrong secret, or not a codis node", Reason: raftstore.ReasonSecret}}
-		}, "degraded", []string{"node-unreachable"}, "is unreachable from the leader (wrong secret, or not a codis node); one more voter failure would lose quorum; it is running with a different secret"},
+		}, "degraded", []string{"node-unreachable"}, "is unreachable from the leader (wrong secret, or not a codis node); one more voter failure would lose quorum; it is probably running with a different secret"},
 		{"one voter", voters([]string{"n1"}, nil), "ok", []string{"voters-few"}, "one voter"},
 		{"two voters", voters([]string{"n1", "n2"}, nil), "ok", []string{"voters-few"}, "2 voters"},
 		{"four voters", voters([]string{"1", "2", "3", "4"}, nil), "ok", []string{"voters-even"}, "4 voters tolerate the loss of 1, the same as 3"},

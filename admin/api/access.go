@@ -41,7 +41,7 @@ func (a *API) admit(r *http.Request, rt *route) error {
 			return problemf(http.StatusForbidden, codeForbid, "cross-origin changes are not allowed")
 		}
 	}
-	if *a.password.Load() == "" {
+	if a.password.Load().current == "" {
 		return a.admitWithoutPassword(r)
 	}
 	s, bearer := a.find(r)

@@ -65,7 +65,8 @@ type API struct {
 	hub      *hub
 	document func() []byte
 	series   series
-	password atomic.Pointer[string] // initially cfg.Password
+	password atomic.Pointer[passwords] // initially cfg.Password
+	checker  password.Checker
 	// streams is a semaphore that limits the number of event streams.
 	streams chan struct{}
 	// ctx is cancelled by Close.
@@ -87,7 +88,7 @@ func New(cfg Config) (*API, error) {
 	}
 	a := &API{cfg: cfg, log: cfg.Logger.With("component", "api"), sessions: newSessions(time.Now), attempts: attempts{hosts: map[string]bool{}}, hub: newHub(cfg.Ops), document: sync.OnceValue(describe),
 		series: newSeries(), streams: make(chan struct{}, maxStreams)}
-	a.password.Store(&cfg.Password)
+	a.password.Store(&passwords{current: cfg.Password})
 	a.mux = a.newMux(routes())
 	a.ctx, a.stop = context.WithCancel(context.Background())
 	// Close cancels both goroutines and waits for them.
@@ -96,11 +97,29 @@ func New(cfg Config) (*API, error) {
 	return a, nil
 }
 
+// passwords holds the node's password, and during a rotation its predecessor.
+type passwords struct{ current, old string }
+
 // SetPassword changes the password. If it differs from the current one, all sessions are closed.
-func (a *API) SetPassword(password string) {
-	if *a.password.Swap(&password) != password {
-		a.sessions.endAll()
-	}
+func (a *API) SetPassword(password string) { a.SetPasswords(password, "") }
+
+// SetPasswords is like SetPassword, but also accepts an old password. Sessions stay open if no password has become invalid for them.
+func (a *API) SetPasswords(current, old string) {
+	was := a.password.Swap(&passwords{current, old})
+	a.sessions.endIf(func(s *session) bool {
+		if s.user != "" { // a cluster user's session ends only with an abrupt change, such as after a leak
+			return was.current != current && was.current != old
+		}
+		return s.credentials != acl.Hash(current) && s.credentials != acl.Hash(old)
+	})
+}
+
+// OldPasswordUsage returns the use of the old password.
+func (a *API) OldPasswordUsage() password.Usage {
+	old := a.password.Load().old
+	usage := a.checker.Usage(old)
+	usage.Connections = a.sessions.count(acl.Hash(old))
+	return usage
 }
 
 // Close stops all event streams and cancels changes in progress. It is idempotent.

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"codis/router/acl"
-	"codis/router/password"
 )
 
 // Limits of sessions. Sessions are local to one node, and do not survive a restart.
@@ -28,7 +27,7 @@ const (
 type session struct {
 	// user is the name of a cluster user, or "" for a login with the node's password.
 	user string
-	// credentials is acl.User.Credentials at the time of the login.
+	// credentials is acl.User.Credentials at the time of the login, or the acl.Hash of the node's password that was given.
 	credentials string
 	csrf        string
 	// bearer is set if the token is sent in the Authorization header rather than in a cookie.
@@ -57,7 +56,7 @@ func newSessions(now func() time.Time) *sessions {
 }
 
 // open creates a session and returns its token. At maxSessions, it evicts the least recently used session.
-func (l *sessions) open(user *acl.User, bearer bool) (token string, s *session) {
+func (l *sessions) open(user *acl.User, password string, bearer bool) (token string, s *session) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := l.now()
@@ -66,7 +65,7 @@ func (l *sessions) open(user *acl.User, bearer bool) (token string, s *session) 
 		l.endLocked(l.oldestLocked())
 	}
 	token = newToken()
-	s = &session{csrf: newToken(), bearer: bearer, expires: now.Add(maxAge), over: make(chan struct{}), used: now}
+	s = &session{credentials: acl.Hash(password), csrf: newToken(), bearer: bearer, expires: now.Add(maxAge), over: make(chan struct{}), used: now}
 	if user != nil {
 		s.user, s.credentials = user.Name, user.Credentials()
 	}
@@ -74,12 +73,27 @@ func (l *sessions) open(user *acl.User, bearer bool) (token string, s *session) 
 	return token, s
 }
 
-func (l *sessions) endAll() {
+func (l *sessions) endIf(match func(*session) bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for key := range l.live {
-		l.endLocked(key)
+	for key, s := range l.live {
+		if match(s) {
+			l.endLocked(key)
+		}
 	}
+}
+
+// count returns the number of sessions that were opened with a node password, given its hash.
+func (l *sessions) count(credentials string) (n int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.sweepLocked(l.now())
+	for _, s := range l.live {
+		if s.credentials == credentials {
+			n++
+		}
+	}
+	return n
 }
 
 // find returns the session of a token, or nil, and resets its idle timer.
@@ -117,15 +131,7 @@ func (l *sessions) keep(s *session) bool {
 	return true
 }
 
-func (l *sessions) end(s *session) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for key, other := range l.live {
-		if other == s {
-			l.endLocked(key)
-		}
-	}
-}
+func (l *sessions) end(s *session) { l.endIf(func(other *session) bool { return other == s }) }
 
 func (s *session) endedAt(now time.Time) bool {
 	return !now.Before(s.expires) || now.Sub(s.used) >= maxIdle
@@ -190,7 +196,7 @@ type nodeView struct {
 
 // showSession returns the caller's login status and CSRF token.
 func (a *API) showSession(w http.ResponseWriter, r *http.Request) error {
-	v := sessionView{LoginRequired: *a.password.Load() != "", Node: nodeView{ID: a.cfg.NodeID, Version: a.cfg.Version}}
+	v := sessionView{LoginRequired: a.password.Load().current != "", Node: nodeView{ID: a.cfg.NodeID, Version: a.cfg.Version}}
 	if s := sessionOf(r); s != nil {
 		at := s.expires.UnixMilli()
 		v.LoggedIn, v.ExpiresAt, v.User, v.Role = true, &at, cmp.Or(s.user, adminUser), a.roleOf(s).String()
@@ -225,7 +231,7 @@ func (a *API) login(w http.ResponseWriter, r *http.Request) error {
 	if err := decode(r, &body); err != nil {
 		return err
 	}
-	if *a.password.Load() == "" {
+	if a.password.Load().current == "" {
 		return badRequest("login is disabled because no password is set")
 	}
 	if body.User == adminUser {
@@ -238,7 +244,7 @@ func (a *API) login(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	token, s := a.sessions.open(user, body.Bearer)
+	token, s := a.sessions.open(user, body.Password, body.Bearer)
 	if a.roleOf(s) < acl.RoleRead {
 		a.sessions.end(s)
 		return problemf(http.StatusForbidden, codeForbid, "user %s has no role in the cluster", body.User).hinted("an admin can grant one: codis user set " + body.User + " role:read")
@@ -262,7 +268,7 @@ func (a *API) checkPassword(w http.ResponseWriter, r *http.Request, given loginB
 		return nil, problemf(http.StatusTooManyRequests, codeTooMany, "another login attempt is in progress").hinted("wait for it to finish")
 	}
 	defer a.attempts.end(r.RemoteAddr)
-	if given.User == "" && password.Equal([]byte(given.Password), *a.password.Load()) {
+	if known := a.password.Load(); given.User == "" && a.checker.Check([]byte(given.Password), known.current, known.old, r.RemoteAddr) {
 		return nil, nil
 	}
 	if user := a.cfg.Ops.User(given.User); user != nil && user.Knows([]byte(given.Password)) {

@@ -100,6 +100,31 @@ func TestWrongPassword(t *testing.T) {
 	}
 }
 
+// TestOldPassword checks that sessions outlast a change of the password, until the one that they used is retired.
+func TestOldPassword(t *testing.T) {
+	s, a := newServer(t, newFakeOps(), "old")
+	login := func(password string) (header map[string]string) {
+		var v loginView
+		if r := send(t, s, request{method: "POST", path: "/session", body: `{"bearer":true,"password":"` + password + `"}`}); json.Unmarshal([]byte(r.body), &v) != nil || v.Token == nil {
+			return nil
+		}
+		return map[string]string{"Authorization": "Bearer " + *v.Token}
+	}
+	valid := func(header map[string]string) bool {
+		return send(t, s, request{method: "GET", path: "/slots", header: header}).StatusCode == 200
+	}
+	early := login("old")
+	a.SetPasswords("new", "old")
+	late, current := login("old"), login("new")
+	if usage := a.OldPasswordUsage(); !valid(early) || !valid(late) || !valid(current) || usage.Connections != 2 || usage.Logins != 1 {
+		t.Errorf("got %+v, want three valid sessions, two of them and one login with the old password", usage)
+	}
+	a.SetPasswords("new", "")
+	if valid(early) || valid(late) || !valid(current) || login("old") != nil || login("") != nil {
+		t.Error("want only the session with the new password to remain")
+	}
+}
+
 // TestGuessingIsSlow checks that failed logins are increasingly delayed, and that concurrent attempts are rejected.
 func TestGuessingIsSlow(t *testing.T) {
 	s, a := newServer(t, newFakeOps(), secret)
@@ -230,8 +255,8 @@ func TestRemoteChangesNeedPassword(t *testing.T) {
 func TestSessionsExpire(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	l := newSessions(func() time.Time { return now })
-	idle, _ := l.open(nil, false)
-	busy, s := l.open(nil, false)
+	idle, _ := l.open(nil, "", false)
+	busy, s := l.open(nil, "", false)
 	for range int(maxAge/maxIdle) - 1 {
 		now = now.Add(maxIdle - time.Minute)
 		if l.find(busy) == nil {
@@ -253,7 +278,7 @@ func TestSessionsExpire(t *testing.T) {
 	var first string
 	for i := range maxSessions + 1 {
 		now = now.Add(time.Millisecond)
-		if token, _ := l.open(nil, false); i == 0 {
+		if token, _ := l.open(nil, "", false); i == 0 {
 			first = token
 		}
 	}

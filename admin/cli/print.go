@@ -80,6 +80,10 @@ func (s *session) print(result any, args []string) error {
 		return s.printPlanned(a)
 	case admin.Fleet:
 		return s.printFleet(a)
+	case admin.Rotation:
+		return s.printLines("OK", "codis secrets shows the progress")
+	case admin.Secrets:
+		return s.printSecrets(a)
 	case admin.Slots:
 		return s.printTable(slotTable(a))
 	case admin.List[admin.Node]:

@@ -18,9 +18,6 @@ import (
 	"codis/admin/fleet/supervisor"
 )
 
-// followInterval is how often the progress of managed servers is polled.
-const followInterval = 200 * time.Millisecond
-
 // serverCommands returns the subcommands of `codis server` that are not operations.
 func serverCommands() []*ucli.Command {
 	return []*ucli.Command{
@@ -157,45 +154,28 @@ func (s *session) awaitSettled() error {
 	})
 }
 
-// follow prints new activity until ended returns true. It reconnects for up to --timeout if its node fails.
+// follow prints the fleet's activity until ended returns true, and then the servers.
 func (s *session) follow(ended func(admin.Fleet) (bool, error)) error {
-	command := []string{"CODIS.SERVERS"}
-	op, _, _ := admin.Find(operations(), command)
-	var shown []string
-	var replied time.Time
-	for {
-		var f admin.Fleet
-		text, err := s.queryJSON(op, command, &f)
-		switch {
-		case s.interrupted():
-			return errors.New("interrupted; the work continues in the background, see codis servers")
-		case time.Since(replied) > s.c.Duration("timeout") && err != nil:
-			return err
-		case err != nil:
-			s.close()
-			s.client = nil
-		case !f.Live:
-			replied, f.Activity = time.Now(), []string{"waiting for a leader"}
-		default:
-			replied = time.Now()
-			if done, err := ended(f); err != nil {
-				return err
-			} else if done && s.json {
-				return s.printJSON(text)
-			} else if done {
-				return s.printTable(serverTable(f), "ZONE", "PID")
-			}
+	var last admin.Fleet
+	text, err := poll(s, "CODIS.SERVERS", func(f admin.Fleet) (lines []string, done bool, err error) {
+		if last = f; !f.Live {
+			return append([]string{waitingForLeader}, f.Blocked...), false, nil
 		}
-		if lines := slices.Concat(f.Activity, f.Blocked); !slices.Contains(lines, fleet.Updating) {
-			for _, line := range lines {
-				if !slices.Contains(shown, line) {
-					s.progress(toCLISyntax(line))
-				}
-			}
-			shown = lines
+		if lines = slices.Concat(f.Activity, f.Blocked); slices.Contains(lines, fleet.Updating) {
+			lines = nil
+		} else if lines == nil {
+			lines = []string{}
 		}
-		time.Sleep(followInterval)
+		done, err = ended(f)
+		return lines, done, err
+	})
+	switch {
+	case err != nil:
+		return err
+	case s.json:
+		return s.printJSON(text)
 	}
+	return s.printTable(serverTable(last), "ZONE", "PID")
 }
 
 func (s *session) printPlanned(p admin.Planned) error {

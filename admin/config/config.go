@@ -58,6 +58,9 @@ type Config struct {
 	// AdminPassword protects cluster administration. If it is empty, the HTTP API and the dashboard use Password, and any RESP
 	// client may make changes. AdminPasswordFile is the file from which Complete reads it.
 	AdminPassword, AdminPasswordFile string
+	// OldPassword and OldAdminPassword are accepted besides the current passwords during a rotation. OldAdminPasswordFile is the
+	// file from which Complete reads OldAdminPassword.
+	OldPassword, OldAdminPassword, OldAdminPasswordFile string
 	// Zone is the node's availability zone, used to route reads to the nearest replica.
 	Zone string
 	// Servers configures managed servers.
@@ -76,6 +79,9 @@ type Config struct {
 	Pprof bool
 	// Version is the program version that the node reports to the cluster. It has no flag.
 	Version string
+
+	// storedSecret is set if Secret was read from OwnSecret.
+	storedSecret bool
 }
 
 // DefaultConfig returns the static defaults. Complete fills in the derived ones.
@@ -87,7 +93,7 @@ var idPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$`)
 
 // Validate checks a completed Config.
 func (c Config) Validate() error {
-	return errors.Join(c.validateNames(), c.validateAddresses(), c.validateToken(), c.validateBootstrap(), c.validateExposure(), c.validateServers(), c.TLS.validate(), c.OTLP.validate())
+	return errors.Join(c.validateNames(), c.validateAddresses(), c.validateToken(), c.validatePasswords(), c.validateBootstrap(), c.validateExposure(), c.validateServers(), c.TLS.validate(), c.OTLP.validate())
 }
 
 func (c Config) validateToken() error {
@@ -96,6 +102,15 @@ func (c Config) validateToken() error {
 		return fmt.Errorf("%w: --token and --secret are mutually exclusive", ErrInvalid)
 	case c.Token != "" && len(c.Join) == 0:
 		return fmt.Errorf("%w: --token needs --join, the address of a node of the cluster", ErrInvalid)
+	}
+	return nil
+}
+
+func (c Config) validatePasswords() error {
+	for _, p := range []struct{ flag, current, old string }{{"password", c.Password, c.OldPassword}, {"admin-password", c.AdminPassword, c.OldAdminPassword}} {
+		if p.old != "" && (p.current == "" || p.current == p.old) {
+			return fmt.Errorf("%w: --old-%s needs a different --%[2]s", ErrInvalid, p.flag)
+		}
 	}
 	return nil
 }
@@ -303,8 +318,11 @@ func (c Config) Complete() (Config, error) {
 	return c, c.Validate()
 }
 
-// OwnSecret returns the path of the file that stores the secret obtained with a join token.
+// OwnSecret returns the path of the file that stores the secret from a join token or a rotation.
 func (c Config) OwnSecret() string { return filepath.Join(c.Dir, "secret") }
+
+// SecretIsStored reports whether Complete has read Secret from OwnSecret, because none is configured.
+func (c Config) SecretIsStored() bool { return c.storedSecret }
 
 // readOwnSecret reads OwnSecret unless a secret is configured. If the file exists, the token is no longer needed and is cleared.
 func (c *Config) readOwnSecret() error {
@@ -318,7 +336,7 @@ func (c *Config) readOwnSecret() error {
 	if err != nil {
 		return fmt.Errorf("read the stored cluster secret: %w", err)
 	}
-	c.Secret, c.Token, c.TokenFile = string(data), "", ""
+	c.Secret, c.storedSecret, c.Token, c.TokenFile = string(data), true, "", ""
 	return nil
 }
 
@@ -327,7 +345,10 @@ func (c *Config) readSecrets() error {
 	for _, f := range []struct {
 		flag         string
 		secret, file *string
-	}{{"secret", &c.Secret, &c.SecretFile}, {"token", &c.Token, &c.TokenFile}, {"admin-password", &c.AdminPassword, &c.AdminPasswordFile}} {
+	}{
+		{"secret", &c.Secret, &c.SecretFile}, {"token", &c.Token, &c.TokenFile},
+		{"admin-password", &c.AdminPassword, &c.AdminPasswordFile}, {"old-admin-password", &c.OldAdminPassword, &c.OldAdminPasswordFile},
+	} {
 		if *f.file == "" {
 			continue
 		}

@@ -128,6 +128,9 @@ func (n *Node) serveRequest(request [][]byte) []byte {
 	if string(request[0]) == requestServers {
 		return n.freshServerReport()
 	}
+	if string(request[0]) == requestSecrets {
+		return n.localSecrets()
+	}
 	if len(request) == 2 && string(request[0]) == requestKept {
 		return n.serveKeptJSON(request[1])
 	}

@@ -4,7 +4,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -31,6 +30,7 @@ import (
 	"codis/admin/fleet"
 	"codis/admin/fleet/supervisor"
 	"codis/admin/internal/kept"
+	"codis/admin/internal/rotation"
 	"codis/admin/web"
 	"codis/migrate"
 	"codis/migrate/failover"
@@ -108,42 +108,26 @@ func Serve(ctx context.Context, cfg config.Config, source Source, log *slog.Logg
 	return err
 }
 
-// SetPasswords applies the passwords of a reloaded configuration.
-func (n *Node) SetPasswords(cfg config.Config) {
-	n.router.SetPasswords(router.Passwords{Client: cfg.Password, Admin: cfg.AdminPassword})
-	n.http.SetPassword(dashboardPassword(cfg))
-	n.store.SetProtection(n.protection(cfg))
-}
-
-// protection describes how this node's listeners are secured, given the passwords in cfg.
-func (n *Node) protection(cfg config.Config) topology.Protection {
-	return topology.Protection{
-		Known: true, Password: cfg.Password != "", AdminPassword: cfg.AdminPassword != "", Waived: cfg.AllowUnprotected,
-		Certificates: n.Config.OnlyTLS() && n.Config.TLS.Clients() == secure.ClientsNeeded,
-	}
-}
-
-// dashboardPassword returns the password of the dashboard and the HTTP API.
-func dashboardPassword(cfg config.Config) string { return cmp.Or(cfg.AdminPassword, cfg.Password) }
-
 // Node is a running Codis node.
 type Node struct {
 	// Config is the effective configuration, including the addresses that were actually bound.
 	Config config.Config
 
-	log      *slog.Logger
-	metrics  *prometheus.Registry
-	store    *raftstore.Store
-	router   *router.Router
-	prober   *probe.Prober
-	masters  masterDates
-	received reportCache
-	reported chan struct{} // signaled when the cached node reports may be outdated
-	leads    atomic.Bool
-	mover    *migrate.Controller
-	promoter *failover.Controller
-	fleet    *fleet.Controller
-	serving  atomic.Pointer[router.Router] // set once the router is running
+	log        *slog.Logger
+	metrics    *prometheus.Registry
+	store      *raftstore.Store
+	router     *router.Router
+	prober     *probe.Prober
+	masters    masterDates
+	received   reportCache
+	reported   chan struct{} // signaled when the cached node reports may be outdated
+	leads      atomic.Bool
+	mover      *migrate.Controller
+	promoter   *failover.Controller
+	fleet      *fleet.Controller
+	rotator    *rotation.Rotator
+	configured atomic.Pointer[config.Config] // as of the last reload
+	serving    atomic.Pointer[router.Router] // set once the router is running
 	// certificate is nil if no TLS certificate is configured.
 	certificate *secure.Certificate
 	badTLS      atomic.Pointer[error] // the last error of checkTLS
@@ -192,6 +176,7 @@ func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node
 		}
 	}
 	n := &Node{Config: cfg, log: log, metrics: prometheus.NewRegistry(), certificate: certificate, reported: make(chan struct{}, 1)}
+	n.configured.Store(&cfg)
 	defer func() {
 		if err != nil {
 			closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
@@ -241,6 +226,9 @@ func (n *Node) Ready() (bool, string) {
 	if st.JoinError != nil {
 		return false, fmt.Sprintf("the node has not joined a cluster: %v", st.JoinError)
 	}
+	if !ok && st.LockedOut {
+		return false, "another node rejects this node's cluster secret; " + raftstore.SecretAdvice
+	}
 	if !ok && st.LeaderID == "" && len(st.Voters) > 0 {
 		reason += fmt.Sprintf("; an election needs %d of the %d voters running and connected", len(st.Voters)/2+1, len(st.Voters))
 		for _, l := range st.Laggards {
@@ -268,7 +256,7 @@ func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 	if err != nil {
 		return err
 	}
-	n.store = store
+	n.store, n.rotator = store, rotation.New(store)
 	n.metrics.MustRegister(store.Collector())
 	n.onStop("the replicated state", store.Close)
 	return nil
@@ -311,6 +299,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a.Health, a.Figures, a.Reports, a.Usage = n.health, n.Stats, n.reports, n.usage
 	a.Affinities, a.ForgetAffinities = n.affinities, n.forgetAffinities
 	a.PeerSecret, a.TLSErrors, a.ReloadErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.reloadErrors, n.log
+	a.Secrets = n.secretSources()
 	a.Safety = admin.Safety{Resync: n.promoter.Resync, Kept: n.keptCopies, DeleteKept: n.deleteKept, KeptCounts: n.keptCounts}
 	a.Safety.Assess = func(ctx context.Context, group int, step failover.Step) failover.Assessment {
 		return failover.Assess(ctx, n.store.State(), group, step, n.prober.Snapshot())
@@ -352,6 +341,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 		return err
 	}
 	n.router = r
+	n.SetPasswords(n.Config)
 	n.store.SetNodeHandler(n.serveRequest)
 	p.Client, p.TLS, p.Unix, p.Cluster, p.Sentinel = nil, nil, nil, nil, nil // the router now owns the listeners
 	n.onStop("the router", r.Stop)
@@ -511,8 +501,9 @@ func (n *Node) clusterHealth(ctx context.Context) string {
 
 // startAPI creates the HTTP API and attaches it to the HTTP server.
 func (n *Node) startAPI(ops *admin.Ops) error {
+	password, _ := dashboardPasswords(n.Config)
 	a, err := api.New(api.Config{
-		Ops: ops, NodeID: n.store.ID(), Version: n.Config.Version, Password: dashboardPassword(n.Config), Logger: n.log, Servers: n.serverStats,
+		Ops: ops, NodeID: n.store.ID(), Version: n.Config.Version, Password: password, Logger: n.log, Servers: n.serverStats,
 		Clients: n.clients, State: n.store.State,
 		UsersConfirmed: func() bool {
 			r := n.serving.Load()

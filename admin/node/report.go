@@ -35,6 +35,8 @@ type report struct {
 	ReloadError string `json:"reload_error,omitempty"`
 	// Servers is nil unless the node runs managed servers.
 	Servers *supervisor.Report `json:"servers,omitempty"`
+	// Outdated is the result of outdatedOptions.
+	Outdated []string `json:"outdated,omitempty"`
 	// Kept is the number of kept copies on the node.
 	Kept int `json:"kept,omitempty"`
 }
@@ -74,7 +76,7 @@ func (n *Node) report() []byte {
 	stats := n.Stats()
 	text, err := json.Marshal(report{
 		Stats: &stats, Down: n.unreachableServers(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply(),
-		ReloadError: n.reloadError(), Servers: n.serverReport(), Kept: n.keptCount(),
+		ReloadError: n.reloadError(), Servers: n.serverReport(), Kept: n.keptCount(), Outdated: n.outdatedOptions(),
 	})
 	if err != nil {
 		n.log.Error("cannot encode the status report", "error", err) // not expected: the report holds only plain values
@@ -233,6 +235,7 @@ func (n *Node) startFailover(context.Context, *config.Ports) error {
 		work.Go(func() { n.mover.Run(ctx) })
 		work.Go(func() { promoter.Run(ctx) })
 		work.Go(func() { n.reconcile(ctx) })
+		work.Go(func() { n.rotator.Run(ctx) })
 		work.Go(func() { n.pruneScriptUsers(ctx) })
 		n.resignIfIsolated(ctx)
 		work.Wait()

@@ -81,6 +81,9 @@ spec:
             - {name: CODIS_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: CLIENT_PASSWORD, valueFrom: {secretKeyRef: {name: codis, key: password}}}
+            # Set only during a change of passwords. See codis docs rotation.
+            - {name: CODIS_OLD_PASSWORD, valueFrom: {secretKeyRef: {name: codis, key: old-password, optional: true}}}
+            - {name: CODIS_OLD_ADMIN_PASSWORD, valueFrom: {secretKeyRef: {name: codis, key: old-admin-password, optional: true}}}
             # The CLI uses these three in kubectl exec and preStop.
             - {name: CODIS_ADDR, value: "[$(POD_IP)]:19000"}
             - {name: CODIS_USER, value: admin}

@@ -34,15 +34,15 @@ func (v *server) renewCertificate(ctx context.Context, s *topology.State, m topo
 	if stamp == v.tlsStamp || v.PID == 0 {
 		return
 	}
-	conf := v.dir.settings()
-	if cmp.Or(conf["tls-port"], "0") == "0" {
+	t := v.localTarget(s, m)
+	if !t.TLS.On {
 		v.tlsStamp = stamp
 		return
 	}
 	if (secure.Client{On: true, Files: v.cfg.TLS}).Check() != nil {
 		return
 	}
-	err := v.reloadTLS(ctx, Target(s, m), conf["tls-port"])
+	err := v.reloadTLS(ctx, s, t)
 	if refusal := (*resp.ServerError)(nil); errors.As(err, &refusal) && refusal.Code == "ERR" {
 		v.fail(fmt.Errorf("%s: %w; %s", certificateRejected, err, v.dir.logTail()))
 	} else if err != nil {
@@ -53,17 +53,24 @@ func (v *server) renewCertificate(ctx context.Context, s *topology.State, m topo
 	v.tlsStamp = stamp
 }
 
-// reloadTLS connects to the server's port on this machine. It does not verify the certificate, which may have expired or lost its
-// CA. That is safe because the connection is local, and a process that has written its pid file owns its port.
-func (v *server) reloadTLS(ctx context.Context, t redis.Target, port string) error {
-	host := v.cfg.Bind
+// localTarget returns the running process's port on this machine. Its certificate is not verified, because it may have expired or
+// lost its CA. That is safe because the connection is local, and a process that has written its pid file owns its port.
+func (v *server) localTarget(s *topology.State, m topology.ManagedServer) redis.Target {
+	t, conf, host := Target(s, m), v.dir.settings(), v.cfg.Bind
 	if host == "" || net.ParseIP(host).IsUnspecified() {
 		host = "127.0.0.1"
 	}
-	t.Addr, t.TLS = net.JoinHostPort(host, port), secure.Client{On: true, Unverified: true}
+	t.Addr, t.TLS = net.JoinHostPort(host, conf["replica-announce-port"]), secure.Client{}
+	if cmp.Or(conf["tls-port"], "0") != "0" {
+		t.TLS = secure.Client{On: true, Unverified: true}
+	}
+	return t
+}
+
+func (v *server) reloadTLS(ctx context.Context, s *topology.State, t redis.Target) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	c, err := redis.Dial(ctx, t)
+	c, err := v.login(ctx, s, t)
 	if err != nil {
 		return err
 	}

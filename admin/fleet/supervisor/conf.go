@@ -38,6 +38,9 @@ func (c Config) redisConf(s *topology.State, m topology.ManagedServer, dir direc
 		{"repl-diskless-sync", "yes"},
 		{"repl-diskless-sync-delay", "0"},
 	}
+	if s.Rotations.Servers.Overlaps() {
+		lines = append(lines, append([]string{"user", "default", "on", "~*", "&*", "+@all"}, passwordRules(s)...))
+	}
 	secured, err := c.useTLS(s)
 	if err != nil {
 		return "", err

@@ -77,7 +77,7 @@ func (d directory) start(executable, conf string) (<-chan string, error) {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return nil, err
 	}
-	for _, name := range []string{pidFile, processFile, outdatedFile} {
+	for _, name := range []string{pidFile, processFile, outdatedFile, loginFile} {
 		if err := os.RemoveAll(d.path(name)); err != nil {
 			return nil, err
 		}

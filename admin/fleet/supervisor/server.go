@@ -45,6 +45,8 @@ type server struct {
 	applied map[string]string
 	// tlsStamp identifies the TLS files that the process has loaded. It is empty for an adopted process.
 	tlsStamp string
+	// passwords is the passwordStamp of the topology whose passwords the process has. It is empty for an adopted process.
+	passwords string
 }
 
 // check takes the next step toward the server's desired state, and reports whether another is due soon.
@@ -63,6 +65,9 @@ func (v *server) check(ctx context.Context) (busy bool) {
 	}
 	if listed && m.Active() {
 		v.renewCertificate(ctx, s, m)
+	}
+	if listed && current && m.Node == v.cfg.Node && m.Phase != topology.ServerRetired && v.rotatePassword(ctx, s, m) {
+		defer func() { busy = true }()
 	}
 	switch {
 	case !listed || m.Node != v.cfg.Node || m.Phase == topology.ServerDetached:
@@ -144,7 +149,7 @@ func (v *server) start(ctx context.Context, s *topology.State, m topology.Manage
 	if v.exit, err = v.dir.start(binary.Path, conf); err != nil {
 		return err
 	}
-	v.running, v.applied = true, committedConfig(s)
+	v.running, v.applied, v.passwords = true, committedConfig(s), passwordStamp(s)
 	v.log.Info("started a managed server", "version", binary.Release, "dir", v.dir)
 	return nil
 }

@@ -200,7 +200,7 @@ func (v *Supervisor) Run(ctx context.Context, changed <-chan struct{}) {
 				signal <- struct{}{}
 			}
 		}
-		if now := fmt.Sprint(len(wake), stopped(v.root), v.diskFull(), s.Fleet.Password != "", s.Settings.Text("backend-tls")); now != inputs || time.Since(refreshed) > binaryInterval {
+		if now := fmt.Sprint(len(wake), stopped(v.root), v.diskFull(), s.Fleet.Password, s.Settings.Text("backend-tls")); now != inputs || time.Since(refreshed) > binaryInterval {
 			v.Refresh(ctx)
 			inputs, refreshed = now, time.Now()
 		}

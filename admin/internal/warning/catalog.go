@@ -125,6 +125,11 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 }}, {"Security and backups", []Entry{
 	{Code: "no-secret", Meaning: "The peer port has no secret", Remedy: "Start every node with the same `--secret`"},
 	{Code: "node-unprotected", Meaning: "A node lacks the authentication that the others require", Remedy: "Configure it like them, or start it with `--allow-unprotected`"},
+	{Code: "rotation-waiting", Meaning: "A [rotation](rotation.md) cannot finish, so the old value may still be accepted", Commands: true,
+		Remedy: "Start the node or server that it waits for. If a machine will stay down, repeat `codis secret rotate` with `--force`"},
+	{Code: "secret-rejected", Meaning: "Another node rejects the queried node's cluster secret", Remedy: "[Give it the current secret](rotation.md#a-machine-is-down)"},
+	{Code: "secret-retired", Meaning: "A node's configuration names a cluster secret from before the last rotation", Remedy: "[Update its `secret-file`](rotation.md#cluster-secret)"},
+	{Code: "old-password", Meaning: "A node accepts an old client or admin password", Remedy: "[Retire it](rotation.md#client-and-admin-passwords) once it is unused"},
 	{Code: "backend-tls-files", Meaning: "A node cannot use its `backend-tls-*` files", Remedy: "Fix the files on that node before it restarts"},
 	{Code: "backup-overdue", Meaning: "The last backup is older than `backup-max-age`", Remedy: "Check the backup timer or CronJob"},
 }}}

@@ -35,6 +35,8 @@ type Observation struct {
 	Fleet []Warning
 	// Kept is the number of kept copies, by node ID.
 	Kept map[string]int
+	// Secrets describes the rotations.
+	Secrets Secrets
 	// Held is the pause duration of each batch, by epoch.
 	Held map[uint64]time.Duration
 }
@@ -48,6 +50,7 @@ func Derive(obs Observation) []Warning {
 	c.backendTLS()
 	c.reloads()
 	c.protection()
+	c.secrets()
 	c.jobs()
 	c.slots()
 	c.groups()

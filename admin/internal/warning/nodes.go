@@ -51,7 +51,7 @@ func (c *collector) unreachable(id string) {
 	}
 	switch contact.Reason {
 	case raftstore.ReasonSecret:
-		p.Remedy = Advise("it is running with a different secret: restart it with the cluster's secret")
+		p.Remedy = Advise("it is probably running with a different secret: restart it with the cluster's secret; %s", raftstore.SecretAdvice)
 	case raftstore.ReasonDiskStalled:
 		p.Remedy = Advise("check its disk")
 	case raftstore.ReasonOtherCluster:

@@ -146,7 +146,9 @@ func (k *kubelet) spec(pod int, c container, command []string) child.Spec {
 		value := strings.NewReplacer(references...).Replace(v.Value) + fields[v.From["fieldRef"]["fieldPath"]]
 		if key := v.From["secretKeyRef"]["key"]; key != "" {
 			secret, err := os.ReadFile(filepath.Join(k.dir, key))
-			nodetest.Must(k, err)
+			if v.From["secretKeyRef"]["optional"] != "true" {
+				nodetest.Must(k, err)
+			}
 			value = string(secret)
 		}
 		references = append(references, "$("+v.Name+")", value)

@@ -126,6 +126,15 @@ func automationPaused(t *testing.T) *operator {
 	return o
 }
 
+func rotationWaiting(t *testing.T) *operator {
+	s := nodetest.NewSite(t, 1, 0, 0)
+	o := managed(s, 1, 0)
+	nodetest.WaitResult(t, o.addr, "codis_voters:n1,n2,n3", "CODIS.INFO")
+	s.PowerOff("n3")
+	s.Run("secret rotate cluster --no-wait")
+	return o
+}
+
 // managedGroupLost provokes the permanent loss of a managed group. Only the keys of the other group are expected to survive.
 func managedGroupLost(t *testing.T) *operator {
 	s := nodetest.NewSite(t, 2)

@@ -54,6 +54,7 @@ var remedyCases = []remedyCase{
 	{"data-rollback", "acceptable", groupRolledBack},
 	{"group-lost", "every key", managedGroupLost},
 	{"automation-paused", "finished", automationPaused},
+	{"rotation-waiting", "stay down", rotationWaiting},
 	{"slots-unassigned", "", keysWithoutSlots},
 	{"slots-unassigned", "no server has keys", halfAssigned},
 	{"job-paused", "", jobPaused},
