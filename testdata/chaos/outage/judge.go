@@ -21,6 +21,8 @@ const (
 	Unreported driver.Kind = "unreported"
 	// Stuck means that a group did not recover.
 	Stuck driver.Kind = "stuck"
+	// OldSecret means that a secret still works after its rotation.
+	OldSecret driver.Kind = "old-secret"
 	// NoWarning means that a risk or a misplaced server was not reported.
 	NoWarning driver.Kind = "no-warning"
 	// BadPromotion means that a diverged replica became the master without FORCE.

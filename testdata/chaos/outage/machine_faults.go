@@ -25,13 +25,6 @@ func (m *managed) killNode(ctx context.Context, n *lab.Node) error {
 	return n.Start(ctx)
 }
 
-func (m *managed) loseDisk(ctx context.Context, n *lab.Node) error {
-	if err := errors.Join(lab.PowerOff(n), os.RemoveAll(n.Dir)); err != nil {
-		return err
-	}
-	return n.Start(ctx)
-}
-
 // changeAddress reboots a machine with a previously unused IP address.
 func (m *managed) changeAddress(ctx context.Context, n *lab.Node) error {
 	if err := lab.PowerOff(n); err != nil {

@@ -35,6 +35,8 @@ type managed struct {
 	options driver.Options
 	// givenUp holds the lost writes that an earlier round was allowed to move to a kept copy.
 	givenUp map[*dataSet]writes
+	// rotations counts the rounds in which both secrets were rotated.
+	rotations int
 }
 
 // managedFault is a failure of one machine, or one that begins with that machine.
@@ -65,12 +67,14 @@ var managedFaults = []managedFault{
 	{name: "write-off", inject: (*managed).writeOff, alone: true, operator: reckless},
 }
 
-// round is a fault, and the task that it interrupts.
+// round is a fault, and the task and rotations that it interrupts.
 type round struct {
 	managedFault
 	task  string
 	node  int
 	delay time.Duration
+	// rotating is how long the rotations run before the fault. They take about a second.
+	rotating time.Duration
 }
 
 func (r round) String() string {
@@ -78,6 +82,7 @@ func (r round) String() string {
 	if r.task != "" {
 		text += fmt.Sprintf(" %v into %s", r.delay, r.task)
 	}
+	text += fmt.Sprintf(", %v into the rotations", r.rotating)
 	if r.operator != absent {
 		text += fmt.Sprintf(", %s operator", r.operator)
 	}
@@ -87,11 +92,12 @@ func (r round) String() string {
 // managedPlan returns the rounds of a seed. Any 4 consecutive seeds cover every fault, and odd seeds run without an operator where
 // possible.
 func managedPlan(o driver.Options) (rounds []round) {
-	random := rand.New(rand.NewPCG(o.Seed, 0))
+	random, rotations := rand.New(rand.NewPCG(o.Seed, 0)), rand.New(rand.NewPCG(o.Seed, 1))
 	tasks := []string{"CODIS.SCALE GROUPS 4", "CODIS.SERVER RESTART", "CODIS.SCALE GROUPS 2", "CODIS.SCALE REPLICAS 2", "CODIS.SCALE GROUPS 3 REPLICAS 1"}
 	task := random.IntN(len(tasks) - 1) // the last task would change nothing in a new cluster
 	for _, i := range random.Perm(roundsPerSeed) {
 		r := round{managedFault: managedFaults[(o.Seed*roundsPerSeed+uint64(i))%uint64(len(managedFaults))], node: random.IntN(managedNodes)}
+		r.rotating = time.Duration(rotations.IntN(1000)) * time.Millisecond
 		if !r.alone {
 			r.task, r.delay = tasks[task%len(tasks)], time.Duration(random.IntN(2500))*time.Millisecond
 			task++
@@ -138,7 +144,9 @@ func playManaged(ctx context.Context, l *lab.Lab, o driver.Options) (report driv
 			break
 		}
 	}
-	return c.report(fmt.Sprintf("managed seed=%d faults=%s", o.Seed, strings.Join(names, ",")), result), nil
+	report = c.report(fmt.Sprintf("managed seed=%d faults=%s rotations=%d", o.Seed, strings.Join(names, ","), m.rotations), result)
+	report.Counts["rotations"] = m.rotations
+	return report, nil
 }
 
 // start starts the cluster. All machines use the same ports, so that when two swap IP addresses, their servers swap addresses too.
@@ -149,7 +157,7 @@ func (m *managed) start(ctx context.Context) error {
 	}
 	for i := range managedNodes {
 		spec := lab.NodeSpec{Path: m.options.Codis, Host: host(i), Port: port, GeneratedID: m.options.Seed/2%2 == 1,
-			More: []string{"--servers", "4", "--server-port", strconv.Itoa(port + 3), "--redis-server", m.executable(i)}}
+			More: []string{"--secret", firstSecret, "--servers", "4", "--server-port", strconv.Itoa(port + 3), "--redis-server", m.executable(i)}}
 		if err := m.install(i, m.options.RedisServer); err != nil {
 			return err
 		}
@@ -182,6 +190,11 @@ func (m *managed) play(ctx context.Context, r round) (tally, error) {
 		}
 		lab.Sleep(ctx, r.delay)
 	}
+	oldPassword, err := m.beginRotations(ctx)
+	if err != nil {
+		return tally{}, err
+	}
+	lab.Sleep(ctx, r.rotating)
 	choices := m.operator.count(anyChoice)
 	m.operator.set(r.operator)
 	if err := r.inject(m, ctx, m.nodes[r.node]); err != nil {
@@ -192,6 +205,8 @@ func (m *managed) play(ctx context.Context, r round) (tally, error) {
 	report, err := m.audit(ctx, r.asynchronous || m.operator.count(anyChoice) > choices)
 	if stuck = cmp.Or(stuck, err); stuck != nil {
 		report.findings = append(report.findings, driver.Findingf(Stuck, "%v", stuck))
+	} else if oldPassword != "" {
+		report.findings = append(report.findings, m.auditRotations(ctx, oldPassword)...)
 	}
 	for i, f := range report.findings {
 		report.findings[i].Text = fmt.Sprintf("%v: %s", r, f.Text)

@@ -50,5 +50,5 @@ func TestChaos(t *testing.T) {
 func TestOutage(t *testing.T) { run(t, outage.External(), 4) }
 
 // TestManagedChaos runs three faults: the operator promotes a stale replica while the master is down, a machine returns with a new
-// address, and a node is killed. The forced promotion must discard writes into a kept copy.
-func TestManagedChaos(t *testing.T) { run(t, outage.Managed(), 11, "forced", "kept") }
+// address, and a node is killed. The forced promotion must discard writes into a kept copy. Each fault interrupts rotations.
+func TestManagedChaos(t *testing.T) { run(t, outage.Managed(), 11, "forced", "kept", "rotations") }
