@@ -4,11 +4,12 @@ import (
 	"context"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
+
+	"codis/router/resp/resptest"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -20,10 +21,7 @@ func startHTTP(t *testing.T, cfg HTTPConfig) string {
 		cfg.Gatherer = prometheus.NewRegistry()
 	}
 	cfg.API, cfg.Page = text(http.StatusOK, "the API\n"), text(http.StatusNotFound, "the page\n")
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	ln := resptest.Listen(t, "tcp", "127.0.0.1:0")
 	s := StartHTTP(ln, NewHTTP(cfg), slog.New(slog.NewTextHandler(io.Discard, nil)))
 	t.Cleanup(func() {
 		http.DefaultClient.CloseIdleConnections()
@@ -88,20 +86,13 @@ func TestHTTP(t *testing.T) {
 }
 
 func TestHTTPCloseAbortsHungRequests(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	ln := resptest.Listen(t, "tcp", "127.0.0.1:0")
 	entered := make(chan struct{})
 	s := StartHTTP(ln, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		close(entered)
 		<-r.Context().Done()
 	}), slog.New(slog.NewTextHandler(io.Discard, nil)))
-	conn, err := net.Dial("tcp", ln.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
+	conn := resptest.Dial(t, "tcp", ln.Addr().String())
 	if _, err := io.WriteString(conn, "GET / HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
 		t.Fatal(err)
 	}

@@ -16,6 +16,7 @@ import (
 	"codis/migrate/keyspace"
 	"codis/raftstore/topology"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 )
 
 var update = flag.Bool("update", false, "rewrite the recorded output")
@@ -29,10 +30,7 @@ func TestScenarios(t *testing.T) {
 	}
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
-			script, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
+			script := resptest.ReadFile(t, file)
 			got := runScript(t, string(script))
 			if *update {
 				if err := os.WriteFile(file, []byte(got), 0o644); err != nil {

@@ -216,14 +216,14 @@ func (c *cluster) waitDone(id uint64) {
 // runID returns the run ID of a group's master.
 func (c *cluster) runID(group int) string {
 	c.tb.Helper()
-	return resp.ParseInfo(must(c.tb, c.master(group).Client(c.tb), "INFO", "server").Text())["run_id"]
+	return resp.ParseInfo(resptest.Do(c.tb, c.master(group).Client(c.tb), "INFO", "server").Text())["run_id"]
 }
 
 // record stores the masters' run IDs in the state, as package failover does.
 func (c *cluster) record() {
 	c.tb.Helper()
 	for id := range c.servers {
-		info := resp.ParseInfo(must(c.tb, c.master(id).Client(c.tb), "INFO").Text())
+		info := resp.ParseInfo(resptest.Do(c.tb, c.master(id).Client(c.tb), "INFO").Text())
 		c.store.Must(topology.ServerUpdate{Group: id, Server: topology.Server{Addr: c.master(id).Addr, RunID: info["run_id"], ReplID: info["master_replid"]}})
 	}
 }

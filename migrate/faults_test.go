@@ -19,7 +19,7 @@ import (
 func TestFaultyTargetDoesNotAffectClients(t *testing.T) {
 	t.Parallel()
 	config := func(name, value string) func(*testing.T, *cluster) {
-		return func(t *testing.T, c *cluster) { must(t, c.master(2).Client(t), "CONFIG", "SET", name, value) }
+		return func(t *testing.T, c *cluster) { resptest.Do(t, c.master(2).Client(t), "CONFIG", "SET", name, value) }
 	}
 	for _, test := range []struct {
 		name           string
@@ -45,7 +45,7 @@ func TestFaultyTargetDoesNotAffectClients(t *testing.T) {
 			test.inject(t, c)
 			if test.write != "" {
 				c.master(1).Do(t, "CONFIG", "SET", "rdbcompression", "no") // a compressed DUMP payload would stay below the size limit
-				must(t, c.master(1).Client(t), "EVAL", test.write, "0")
+				resptest.Do(t, c.master(1).Client(t), "EVAL", test.write, "0")
 			}
 			c.waitReason(job, test.reason)
 			if c.serving(0) != 1 {
@@ -79,12 +79,8 @@ func TestOnlyInSyncReplicasAreAwaited(t *testing.T) {
 	want := c.fill(1, 3000)
 	c.servers[2][1].Kill()
 	port := resptest.FreePort(t)
-	external, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.master(2).Addr})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer external.Close()
-	must(t, external, "REPLCONF", "listening-port", fmt.Sprint(port), "capa", "psync2")
+	external := resptest.Connect(t, resp.ClientOptions{Addr: c.master(2).Addr})
+	resptest.Do(t, external, "REPLCONF", "listening-port", fmt.Sprint(port), "capa", "psync2")
 	leader := c.lead()
 	job := c.migrate(topology.JobOptions{KeysPerSecond: 2000}, c.all(1, 2))
 	resptest.WaitFor(t, "progress", func() bool { p, _ := leader.Live(job); return p.Keys > 100 })
@@ -100,8 +96,8 @@ func TestFullSourceIsDrained(t *testing.T) {
 	c.assign(1)
 	want := c.fill(1, 500)
 	full := c.master(1).Client(t)
-	must(t, full, "CONFIG", "SET", "maxmemory-policy", "noeviction")
-	must(t, full, "CONFIG", "SET", "maxmemory", "1")
+	resptest.Do(t, full, "CONFIG", "SET", "maxmemory-policy", "noeviction")
+	resptest.Do(t, full, "CONFIG", "SET", "maxmemory", "1")
 	c.lead()
 	c.waitDone(c.migrate(topology.JobOptions{}, c.all(1, 2)))
 	checkSame(t, "target", contents(t, c.master(2)), want)
@@ -114,17 +110,17 @@ func TestMigrationIntoAnEvictingTarget(t *testing.T) {
 	c := newCluster(t, layout{groups: 2, args: []string{"--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"}})
 	c.assign(1)
 	c.fill(1, 100)
-	must(t, c.master(1).Client(t), "EVAL", "for i=1,100 do redis.call('RESTORE','old:'..i,0,redis.call('DUMP','key:1'),'IDLETIME',5000) end", "0")
+	resptest.Do(t, c.master(1).Client(t), "EVAL", "for i=1,100 do redis.call('RESTORE','old:'..i,0,redis.call('DUMP','key:1'),'IDLETIME',5000) end", "0")
 	c.lead()
 	c.waitDone(c.migrate(topology.JobOptions{}, c.all(1, 2)))
-	if idle := must(t, c.master(2).Client(t), "OBJECT", "IDLETIME", "old:7").Int; idle < 5000 || idle > 5100 {
+	if idle := resptest.Do(t, c.master(2).Client(t), "OBJECT", "IDLETIME", "old:7").Int; idle < 5000 || idle > 5100 {
 		t.Errorf("a key that was idle for 5000 s is now for %d", idle)
 	}
 	client := c.master(1).Client(t)
-	must(t, client, "CONFIG", "SET", "maxmemory", "16mb") // less than the slots need
-	must(t, c.master(2).Client(t), "EVAL", "for i=1,25000 do redis.call('SET','more:'..i,string.rep('x',1000)) end", "0")
+	resptest.Do(t, client, "CONFIG", "SET", "maxmemory", "16mb") // less than the slots need
+	resptest.Do(t, c.master(2).Client(t), "EVAL", "for i=1,25000 do redis.call('SET','more:'..i,string.rep('x',1000)) end", "0")
 	c.waitDone(c.migrate(topology.JobOptions{}, c.all(2, 1)))
-	if n := must(t, client, "DBSIZE").Int; n < 100 {
+	if n := resptest.Do(t, client, "DBSIZE").Int; n < 100 {
 		t.Errorf("only %d keys were taken in", n)
 	}
 }
@@ -136,7 +132,7 @@ func TestMigrationWorksWithoutPSYNC(t *testing.T) {
 	c.assign(1)
 	users, stop := c.load(5, 3, 300)
 	defer stop()
-	must(t, c.master(1).Client(t), "ACL", "SETUSER", "default", "-psync")
+	resptest.Do(t, c.master(1).Client(t), "ACL", "SETUSER", "default", "-psync")
 	c.lead()
 	job := c.migrate(topology.JobOptions{}, c.all(1, 2))
 	c.waitDone(job)
@@ -149,7 +145,7 @@ func TestBlockedJobDoesNotDelayOthers(t *testing.T) {
 	c := newCluster(t, layout{groups: 3})
 	c.assign(1)
 	c.fill(1, 100)
-	must(t, c.master(2).Client(t), "CONFIG", "SET", "maxmemory", "1")
+	resptest.Do(t, c.master(2).Client(t), "CONFIG", "SET", "maxmemory", "1")
 	c.lead()
 	blocked := c.migrate(topology.JobOptions{}, topology.SlotMove{Start: 0, End: 9, From: 1, To: 2})
 	c.waitReason(blocked, "maxmemory")
@@ -165,11 +161,11 @@ func TestReasonClearsWhenProgressResumes(t *testing.T) {
 	c.assign(1)
 	c.fill(1, 6000)
 	target := c.master(2).Client(t)
-	must(t, target, "CONFIG", "SET", "maxmemory", "1")
+	resptest.Do(t, target, "CONFIG", "SET", "maxmemory", "1")
 	c.lead()
 	job := c.migrate(topology.JobOptions{KeysPerSecond: 500}, c.all(1, 2)) // would take 12 s; the test does not wait for it
 	c.waitReason(job, "maxmemory")
-	must(t, target, "CONFIG", "SET", "maxmemory", "0")
+	resptest.Do(t, target, "CONFIG", "SET", "maxmemory", "0")
 	var j topology.Job
 	resptest.WaitFor(t, "the reason to clear", func() bool { j = c.job(job); return j.Reason == "" })
 	if j.State.Finished() || j.Progress.SlotsDone > 0 {
@@ -189,8 +185,8 @@ func TestFlushNeitherLosesNorResurrectsKeys(t *testing.T) {
 			leader := c.lead()
 			job := c.migrate(topology.JobOptions{KeysPerSecond: 2000}, c.all(1, 2))
 			resptest.WaitFor(t, "progress", func() bool { p, _ := leader.Live(job); return p.Keys > 500 })
-			must(t, c.master(group).Client(t), "FLUSHALL")
-			must(t, c.master(1).Client(t), "SET", "new", "1")
+			resptest.Do(t, c.master(group).Client(t), "FLUSHALL")
+			resptest.Do(t, c.master(1).Client(t), "SET", "new", "1")
 			want := contents(t, c.master(1))
 			if group == 1 { // only FLUSHALL on the source restarts the batch
 				c.waitReason(job, mover.ErrAgain.Error())
@@ -219,7 +215,7 @@ func TestDeposedLeaderWritesNothing(t *testing.T) {
 	c.master(2).Continue(t)
 	c.store.Must(topology.JobSetState{ID: job, State: topology.JobCancelling})
 	c.waitAllDone()
-	must(t, c.master(1).Client(t), "FLUSHALL")
+	resptest.Do(t, c.master(1).Client(t), "FLUSHALL")
 	if left := contents(t, c.master(2)); len(left) > 0 {
 		t.Errorf("%d keys have come to the target: %.100q", len(left), strings.Join(slices.Sorted(maps.Keys(left)), " "))
 	}

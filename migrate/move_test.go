@@ -14,15 +14,6 @@ import (
 	"codis/router/resp/resptest"
 )
 
-func must(tb testing.TB, c *resp.Client, args ...string) resp.Reply {
-	tb.Helper()
-	r, err := c.Do(tb.Context(), args...)
-	if err != nil {
-		tb.Fatalf("%q: %v", args, err)
-	}
-	return r
-}
-
 // mustPipeline sends commands in one pipeline, which is much faster on a busy machine.
 func mustPipeline(tb testing.TB, c *resp.Client, commands [][]string) []resp.Reply {
 	tb.Helper()
@@ -37,15 +28,15 @@ func mustPipeline(tb testing.TB, c *resp.Client, commands [][]string) []resp.Rep
 func contents(tb testing.TB, s *resptest.Server) map[string]string {
 	tb.Helper()
 	all, c := map[string]string{}, s.Client(tb)
-	info := resp.ParseInfo(must(tb, c, "INFO", "keyspace").Text())
+	info := resp.ParseInfo(resptest.Do(tb, c, "INFO", "keyspace").Text())
 	for name := range info {
 		db, ok := strings.CutPrefix(name, "db")
 		if !ok {
 			continue
 		}
-		must(tb, c, "SELECT", db)
+		resptest.Do(tb, c, "SELECT", db)
 		for cursor := "0"; ; {
-			r := must(tb, c, "SCAN", cursor, "COUNT", "1000")
+			r := resptest.Do(tb, c, "SCAN", cursor, "COUNT", "1000")
 			var cmds [][]string
 			for _, key := range r.Array[1].Strings() {
 				cmds = append(cmds, []string{"DEBUG", "DIGEST-VALUE", key}, []string{"PEXPIRETIME", key})
@@ -55,7 +46,7 @@ func contents(tb testing.TB, s *resptest.Server) map[string]string {
 				replies := results[2*i:]
 				value := replies[0].Array[0].Text() + " expires " + replies[1].Text()
 				if strings.HasPrefix(key, "stream:") { // the digest omits consumer groups
-					value += fmt.Sprint(must(tb, c, "XINFO", "STREAM", key, "FULL"))
+					value += fmt.Sprint(resptest.Do(tb, c, "XINFO", "STREAM", key, "FULL"))
 				}
 				if replies[1].Int != -2 {
 					all[db+"/"+key] = value
@@ -89,34 +80,34 @@ func fillTypes(tb testing.TB, s *resptest.Server) {
 	tb.Helper()
 	c := s.Client(tb)
 	for _, db := range []int{0, 3, 15} {
-		must(tb, c, "SELECT", strconv.Itoa(db))
+		resptest.Do(tb, c, "SELECT", strconv.Itoa(db))
 		for i := range 40 {
 			k := func(kind string) string { return fmt.Sprintf("%s:%d:%d", kind, db, i) }
-			must(tb, c, "SET", k("string"), strings.Repeat("v", i*50))
-			must(tb, c, "EVAL", setUntil, "1", k("ttl"), "v", strconv.Itoa(4_000_000_000_000+i))
-			must(tb, c, "RPUSH", k("list"), "a", "b", k("c"))
-			must(tb, c, "SADD", k("set"), "a", "b", k("c"))
-			must(tb, c, "SADD", k("intset"), "1", "2", strconv.Itoa(i))
-			must(tb, c, "ZADD", k("zset"), "1.5", "a", "-inf", k("b"))
-			must(tb, c, "HSET", k("hash"), "f", "v", "g", k("h"))
-			must(tb, c, "PFADD", k("hll"), "a", "b", k("c"))
-			must(tb, c, "GEOADD", k("geo"), "13.3", "38.1", "Palermo")
-			must(tb, c, "SETBIT", k("bits"), strconv.Itoa(i*100), "1")
-			must(tb, c, "EXPIREAT", k("hash"), "4000000000")
-			must(tb, c, "XADD", k("stream"), "1-1", "f", "v")
-			must(tb, c, "XADD", k("stream"), "2-1", "f", "w")
-			must(tb, c, "XADD", k("stream"), "2-2", "f", "x")
-			must(tb, c, "XGROUP", "CREATE", k("stream"), "g", "0")
-			must(tb, c, "XREADGROUP", "GROUP", "g", "me", "COUNT", "2", "STREAMS", k("stream"), ">")
-			must(tb, c, "XACK", k("stream"), "g", "1-1")
-			must(tb, c, "XDEL", k("stream"), "2-2")
+			resptest.Do(tb, c, "SET", k("string"), strings.Repeat("v", i*50))
+			resptest.Do(tb, c, "EVAL", setUntil, "1", k("ttl"), "v", strconv.Itoa(4_000_000_000_000+i))
+			resptest.Do(tb, c, "RPUSH", k("list"), "a", "b", k("c"))
+			resptest.Do(tb, c, "SADD", k("set"), "a", "b", k("c"))
+			resptest.Do(tb, c, "SADD", k("intset"), "1", "2", strconv.Itoa(i))
+			resptest.Do(tb, c, "ZADD", k("zset"), "1.5", "a", "-inf", k("b"))
+			resptest.Do(tb, c, "HSET", k("hash"), "f", "v", "g", k("h"))
+			resptest.Do(tb, c, "PFADD", k("hll"), "a", "b", k("c"))
+			resptest.Do(tb, c, "GEOADD", k("geo"), "13.3", "38.1", "Palermo")
+			resptest.Do(tb, c, "SETBIT", k("bits"), strconv.Itoa(i*100), "1")
+			resptest.Do(tb, c, "EXPIREAT", k("hash"), "4000000000")
+			resptest.Do(tb, c, "XADD", k("stream"), "1-1", "f", "v")
+			resptest.Do(tb, c, "XADD", k("stream"), "2-1", "f", "w")
+			resptest.Do(tb, c, "XADD", k("stream"), "2-2", "f", "x")
+			resptest.Do(tb, c, "XGROUP", "CREATE", k("stream"), "g", "0")
+			resptest.Do(tb, c, "XREADGROUP", "GROUP", "g", "me", "COUNT", "2", "STREAMS", k("stream"), ">")
+			resptest.Do(tb, c, "XACK", k("stream"), "g", "1-1")
+			resptest.Do(tb, c, "XDEL", k("stream"), "2-2")
 		}
 	}
-	must(tb, c, "SELECT", "0")
-	must(tb, c, "SET", "\x00odd\r\n{}", "binary \x00\xff")
-	must(tb, c, "SET", "large", strings.Repeat("large value ", 400_000))
+	resptest.Do(tb, c, "SELECT", "0")
+	resptest.Do(tb, c, "SET", "\x00odd\r\n{}", "binary \x00\xff")
+	resptest.Do(tb, c, "SET", "large", strings.Repeat("large value ", 400_000))
 	// Collections that are too large for any compact encoding.
-	must(tb, c, "EVAL", "for i=1,20000 do redis.call('HSET','bighash','f'..i,'v'..i) redis.call('ZADD','bigzset',i,'m'..i) redis.call('RPUSH','biglist','e'..i) end return 1", "0")
+	resptest.Do(tb, c, "EVAL", "for i=1,20000 do redis.call('HSET','bighash','f'..i,'v'..i) redis.call('ZADD','bigzset',i,'m'..i) redis.call('RPUSH','biglist','e'..i) end return 1", "0")
 }
 
 // TestAllTypesMigrate migrates all slots and back again, and checks the masters and their replicas.
@@ -157,7 +148,7 @@ func TestOnlySelectedSlotsMigrate(t *testing.T) {
 	for i := range 3000 {
 		key := fmt.Sprintf("key:%d", i)
 		slots["0/"+key] = topology.SlotOf([]byte(key))
-		must(t, client, "SET", key, key)
+		resptest.Do(t, client, "SET", key, key)
 	}
 	all := contents(t, c.master(1))
 	c.lead()
@@ -185,7 +176,7 @@ func TestWaitsForRepairs(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)
-	must(t, c.master(1).Client(t), "SET", "key", "v")
+	resptest.Do(t, c.master(1).Client(t), "SET", "key", "v")
 	slot := topology.SlotOf([]byte("key"))
 	job := c.migrate(topology.JobOptions{}, topology.SlotMove{Start: slot, End: slot, From: 1, To: 2})
 	target, waited := c.master(2).Client(t), false

@@ -32,7 +32,7 @@ func TestSlowTargetScanOnlyWarns(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)
-	must(t, c.master(2).Client(t), "SET", "key:1", "stale")
+	resptest.Do(t, c.master(2).Client(t), "SET", "key:1", "stale")
 	ctl, pair := c.idle(), pairMoves{from: 1, to: 2, moves: []topology.SlotMove{c.all(1, 2)}}
 	if check, err := ctl.checkLeftovers(t.Context(), c.store.State(), pair); err != nil || check.Result != ResultFail {
 		t.Errorf("in time: %+v, %v", check, err)

@@ -20,12 +20,12 @@ func (c *cluster) promotion(group int) {
 		c.tb.Fatal(err)
 	}
 	from, to := old.Client(c.tb), next.Client(c.tb)
-	must(c.tb, from, "CLIENT", "PAUSE", "20000", "WRITE")
+	resptest.Do(c.tb, from, "CLIENT", "PAUSE", "20000", "WRITE")
 	offset := func(r *resp.Client, name string) string { return replication(c.tb, r)[name] }
 	resptest.WaitFor(c.tb, "equal offsets", func() bool { return offset(from, "master_repl_offset") == offset(to, "slave_repl_offset") })
-	must(c.tb, to, "REPLICAOF", "NO", "ONE")
-	must(c.tb, from, "REPLICAOF", "127.0.0.1", fmt.Sprint(next.Port))
-	must(c.tb, from, "CLIENT", "UNPAUSE")
+	resptest.Do(c.tb, to, "REPLICAOF", "NO", "ONE")
+	resptest.Do(c.tb, from, "REPLICAOF", "127.0.0.1", fmt.Sprint(next.Port))
+	resptest.Do(c.tb, from, "CLIENT", "UNPAUSE")
 	c.servers[group][0], c.servers[group][1] = next, old
 	c.store.Must(topology.PromotionDone{Group: group, Epoch: epoch, Server: topology.Server{Addr: next.Addr, Version: "7", RunID: c.runID(group), ReplID: replication(c.tb, to)["master_replid"]}})
 	resptest.WaitFor(c.tb, "the old master to replicate", func() bool { return offset(from, "master_link_status") == "up" })
@@ -39,7 +39,7 @@ func (c *cluster) recordedRun(group int) string {
 
 func replication(tb testing.TB, c *resp.Client) map[string]string {
 	tb.Helper()
-	return resp.ParseInfo(must(tb, c, "INFO", "replication").Text())
+	return resp.ParseInfo(resptest.Do(tb, c, "INFO", "replication").Text())
 }
 
 // TestCleanupOnAReplacedMasterDoesNotCount checks that a cleanup is rejected if the master has been or is being replaced (SAFETY
@@ -84,7 +84,7 @@ func TestRepromotedTargetIsRescanned(t *testing.T) {
 	c.promotion(2)
 	c.promotion(2)
 	resptest.WaitFor(t, "the copies to be deleted", func() bool { return c.job(job).Batches == nil && len(contents(t, c.master(2))) == 0 })
-	must(t, c.master(2).Client(t), "SET", "gone", "copy")
+	resptest.Do(t, c.master(2).Client(t), "SET", "gone", "copy")
 	c.unthrottle(job)
 	c.store.Must(topology.JobSetState{ID: job, State: topology.JobRunning})
 	c.waitDone(job)

@@ -62,7 +62,7 @@ func (c *cluster) hashedTo(group int, prefix string) string {
 
 func (c *cluster) at(group int, args ...string) string {
 	c.tb.Helper()
-	return must(c.tb, c.master(group).Client(c.tb), args...).Text()
+	return resptest.Do(c.tb, c.master(group).Client(c.tb), args...).Text()
 }
 
 func TestRulesChangeUnderLoad(t *testing.T) {
@@ -137,7 +137,7 @@ func (c *cluster) slowRule() (job uint64) {
 	job = c.store.Must(topology.RuleAdd{Rule: queueRule, Options: topology.JobOptions{KeysPerSecond: 2}})
 	target := c.master(1).Client(c.tb)
 	resptest.WaitFor(c.tb, "a copy", func() bool {
-		return must(c.tb, target, "SCARD", fence.ClaimsKey(job, 2)).Int > 1
+		return resptest.Do(c.tb, target, "SCARD", fence.ClaimsKey(job, 2)).Int > 1
 	})
 	return job
 }

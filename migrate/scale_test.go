@@ -39,7 +39,7 @@ func TestSourceIsScannedOnce(t *testing.T) {
 		resptest.WaitFor(t, "the index to be closed", func() bool { return strings.Contains(c.master(1).Do(t, "INFO"), "connected_slaves:0") })
 		var moved int64
 		for group := 2; group <= 5; group++ {
-			moved += must(t, c.master(group).Client(t), "EVAL", "local k=redis.call('KEYS','idle*') for i=1,#k do redis.call('DEL',k[i]) end return #k", "0").Int
+			moved += resptest.Do(t, c.master(group).Client(t), "EVAL", "local k=redis.call('KEYS','idle*') for i=1,#k do redis.call('DEL',k[i]) end return #k", "0").Int
 		}
 		if moved != 40000 {
 			t.Errorf("%d idle keys were migrated", moved)

@@ -62,7 +62,7 @@ func TestPauseResumeCancel(t *testing.T) {
 		return sum > 5500 && sum < 6500
 	})
 	c.store.Must(topology.JobSetState{ID: job, State: topology.JobPaused})
-	keys := func() int64 { return must(t, c.master(2).Client(t), "DBSIZE").Int }
+	keys := func() int64 { return resptest.Do(t, c.master(2).Client(t), "DBSIZE").Int }
 	still := func() bool { a := keys(); time.Sleep(300 * time.Millisecond); return keys() == a } // long enough to copy some keys
 	resptest.WaitFor(t, "pause", still)
 	if j := c.job(job); j.State != topology.JobPaused || j.Batches[0].Phase != topology.BatchCopying {
@@ -85,13 +85,9 @@ func TestUnreachableNodesAreDisconnected(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)
-	unreachable, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: c.master(1).Addr, Name: "codis:dead"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer unreachable.Close()
+	unreachable := resptest.Connect(t, resp.ClientOptions{Addr: c.master(1).Addr, Name: "codis:dead"})
 	other := c.master(1).Client(t)
-	must(t, other, "CLIENT", "SETNAME", "codis:dead2")
+	resptest.Do(t, other, "CLIENT", "SETNAME", "codis:dead2")
 	c.store.barrier = func(uint64) []topology.Node { return []topology.Node{{ID: "dead"}} }
 	c.lead()
 	job := c.migrate(topology.JobOptions{}, topology.SlotMove{Start: 1, End: 2, From: 1, To: 2})
@@ -99,7 +95,7 @@ func TestUnreachableNodesAreDisconnected(t *testing.T) {
 	if _, err := unreachable.Do(t.Context(), "PING"); err == nil {
 		t.Error("the unreachable node is still connected")
 	}
-	must(t, other, "PING")
+	resptest.Do(t, other, "PING")
 }
 
 // TestUnacknowledgedCutoverResumesRequests checks that other nodes' clients are paused only briefly if one node does not
@@ -146,9 +142,9 @@ func TestStrayKeysOnTargetNeedConsent(t *testing.T) {
 	want := c.fill(1, 100)
 	other := c.master(2).Client(t)
 	for _, db := range []string{"0", "5"} {
-		must(t, other, "SELECT", db)
-		must(t, other, "SET", "key:1", "stale")
-		must(t, other, "SET", "gone", "stale")
+		resptest.Do(t, other, "SELECT", db)
+		resptest.Do(t, other, "SET", "key:1", "stale")
+		resptest.Do(t, other, "SET", "gone", "stale")
 	}
 	leader := c.lead()
 	report, err := leader.Preflight(t.Context(), []topology.SlotMove{c.all(1, 2)})
@@ -180,26 +176,26 @@ func TestPreflightDetectsFaults(t *testing.T) {
 		{"target down", "servers", ResultFail, func(_ *testing.T, c *cluster) { c.master(2).Kill() }},
 		{"replica down", "servers", ResultWarn, func(_ *testing.T, c *cluster) { c.servers[2][1].Kill() }},
 		{"master is a replica", "servers", ResultFail, func(t *testing.T, c *cluster) {
-			must(t, c.master(2).Client(t), "REPLICAOF", "127.0.0.1", fmt.Sprint(c.master(1).Port))
+			resptest.Do(t, c.master(2).Client(t), "REPLICAOF", "127.0.0.1", fmt.Sprint(c.master(1).Port))
 		}},
 		{"no memory", "memory", ResultFail, func(t *testing.T, c *cluster) {
-			must(t, c.master(2).Client(t), "CONFIG", "SET", "maxmemory", "1mb")
+			resptest.Do(t, c.master(2).Client(t), "CONFIG", "SET", "maxmemory", "1mb")
 		}},
 		{"evicts", "memory", ResultWarn, func(t *testing.T, c *cluster) {
-			must(t, c.master(2).Client(t), "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
-			must(t, c.master(2).Client(t), "CONFIG", "SET", "maxmemory", "1mb")
+			resptest.Do(t, c.master(2).Client(t), "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+			resptest.Do(t, c.master(2).Client(t), "CONFIG", "SET", "maxmemory", "1mb")
 		}},
 		{"CLIENT KILL is not allowed", "clients", ResultFail, func(t *testing.T, c *cluster) {
 			resptest.Needs(t, 7, 0) // for ACL rules on subcommands
-			must(t, c.master(2).Client(t), "ACL", "SETUSER", "default", "-client|kill")
+			resptest.Do(t, c.master(2).Client(t), "ACL", "SETUSER", "default", "-client|kill")
 		}},
 		{"PSYNC is not allowed", "stream", ResultWarn, func(t *testing.T, c *cluster) {
-			must(t, c.master(1).Client(t), "ACL", "SETUSER", "default", "-psync")
+			resptest.Do(t, c.master(1).Client(t), "ACL", "SETUSER", "default", "-psync")
 		}},
 		{"database too high", "databases", ResultFail, func(t *testing.T, c *cluster) {
 			client := c.master(1).Client(t)
-			must(t, client, "SELECT", "20")
-			must(t, client, "SET", "k", "v")
+			resptest.Do(t, client, "SELECT", "20")
+			resptest.Do(t, client, "SET", "k", "v")
 		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -117,12 +117,8 @@ func TestBarrierOutlastsRemovedMember(t *testing.T) {
 	leader := leaderOf(t, c.nodes)
 	victim, next := others(c.nodes, leader)[0], others(c.nodes, leader)[1]
 	c.links.set(victim.cfg.ID, true)
-	if err := leader.RemoveNode(t.Context(), Removal{ID: victim.cfg.ID, Force: true}); err != nil {
-		t.Fatal(err)
-	}
-	if err := leader.TransferLeadership(t.Context(), next.cfg.ID); err != nil {
-		t.Fatal(err)
-	}
+	leader.mustRemove(Removal{ID: victim.cfg.ID, Force: true})
+	leader.mustTransfer(next.cfg.ID)
 	c.wantLeaseOver(t, leaderChange{lost: victim, next: next})
 }
 
@@ -133,9 +129,7 @@ func TestNewLeaderAssumesLiveLeases(t *testing.T) {
 	leader := leaderOf(t, c.nodes)
 	victim, next := others(c.nodes, leader)[0], others(c.nodes, leader)[1]
 	c.links.set(victim.cfg.ID, true)
-	if err := leader.TransferLeadership(t.Context(), next.cfg.ID); err != nil {
-		t.Fatal(err)
-	}
+	leader.mustTransfer(next.cfg.ID)
 	c.wantLeaseOver(t, leaderChange{lost: victim, next: next})
 }
 

@@ -103,9 +103,7 @@ func TestSixNodes(t *testing.T) {
 	if gone.cfg.ID == learner {
 		gone = others(nodes, leaderOf(t, nodes))[1]
 	}
-	if err := leaderOf(t, nodes).RemoveNode(t.Context(), Removal{ID: gone.cfg.ID}); err != nil {
-		t.Fatal(err)
-	}
+	leaderOf(t, nodes).mustRemove(Removal{ID: gone.cfg.ID})
 	resptest.WaitFor(t, "the learner to become a voter", func() bool { return settled(others(nodes, gone)...) })
 }
 
@@ -270,18 +268,14 @@ func TestTransferLeadership(t *testing.T) {
 		}
 	}
 	target := others(nodes, leader)[0]
-	if err := leader.TransferLeadership(t.Context(), target.cfg.ID); err != nil {
-		t.Fatal(err)
-	}
+	leader.mustTransfer(target.cfg.ID)
 	if got := leaderOf(t, nodes); got != target {
 		t.Errorf("%s leads, want %s", got.cfg.ID, target.cfg.ID)
 	}
 	if err := target.TransferLeadership(t.Context(), "n9"); err == nil {
 		t.Error("leadership was transferred to an unknown node")
 	}
-	if err := target.TransferLeadership(t.Context(), ""); err != nil {
-		t.Fatal(err)
-	}
+	target.mustTransfer("")
 	if got := leaderOf(t, nodes); got == target {
 		t.Errorf("%s still leads", got.cfg.ID)
 	}

@@ -67,10 +67,7 @@ func newNode(tb testing.TB, id string, join ...*node) *node {
 // listen opens a client port that serves CODIS.PEER.
 func (n *node) listen() {
 	n.tb.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		n.tb.Fatal(err)
-	}
+	ln := resptest.Listen(n.tb, "tcp", "127.0.0.1:0")
 	n.client, n.cfg.ClientAdvertise = ln, ln.Addr().String()
 	server := redcon.NewServer("", func(conn redcon.Conn, cmd redcon.Command) {
 		store := n.store.Load()
@@ -453,4 +450,18 @@ func barrier(tb testing.TB, leader *node, epoch uint64) string {
 		ids = append(ids, n.ID)
 	}
 	return strings.Join(ids, " ")
+}
+
+func (n *node) mustTransfer(to string) {
+	n.tb.Helper()
+	if err := n.TransferLeadership(n.tb.Context(), to); err != nil {
+		n.tb.Fatal(err)
+	}
+}
+
+func (n *node) mustRemove(r Removal) {
+	n.tb.Helper()
+	if err := n.RemoveNode(n.tb.Context(), r); err != nil {
+		n.tb.Fatal(err)
+	}
 }

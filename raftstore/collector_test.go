@@ -4,34 +4,10 @@ import (
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
-	dto "github.com/prometheus/client_model/go"
 
+	"codis/internal/metricstest"
 	"codis/router/resp/resptest"
 )
-
-// gathered lints a registry's metrics and returns them keyed by name and label values.
-func gathered(t *testing.T, registry *prometheus.Registry) map[string]*dto.Metric {
-	t.Helper()
-	families, err := registry.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if problems, err := promlint.NewWithMetricFamilies(families).Lint(); err != nil || len(problems) > 0 {
-		t.Errorf("%v, %v", problems, err)
-	}
-	got := map[string]*dto.Metric{}
-	for _, family := range families {
-		for _, m := range family.Metric {
-			name := family.GetName()
-			for _, label := range m.Label {
-				name += " " + label.GetValue()
-			}
-			got[name] = m
-		}
-	}
-	return got
-}
 
 func TestCollector(t *testing.T) {
 	t.Parallel()
@@ -42,9 +18,9 @@ func TestCollector(t *testing.T) {
 	resptest.WaitFor(t, "a lease", func() bool { return n.LeaseUntil() > n.now() })
 	// Raft's observations arrive asynchronously.
 	resptest.WaitFor(t, "the leader to be counted", func() bool {
-		return gathered(t, registry)["codis_raft_leader_changes_total"].GetCounter().GetValue() >= 1
+		return metricstest.Gather(t, registry)["codis_raft_leader_changes_total"].GetCounter().GetValue() >= 1
 	})
-	got := gathered(t, registry)
+	got := metricstest.Gather(t, registry)
 	for name, want := range map[string]float64{
 		"is_leader": 1, "has_leader": 1, "voters": 1, "nodes": 1, "nonvoters": 0, "joined": 1, "failed": 0,
 		"unreachable_nodes": 0, "unleased_nodes": 0, "last_contact_seconds": 0,

@@ -1,12 +1,10 @@
 package raftstore
 
 import (
-	"bytes"
 	"errors"
 	"log/slog"
 	"os"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -23,30 +21,6 @@ func copyOf(t *testing.T, n *node) *node {
 	return copied
 }
 
-// logs collects what a node logs.
-type logs struct {
-	mu   sync.Mutex
-	text bytes.Buffer // guarded by mu
-}
-
-func (l *logs) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(p)
-}
-
-func (l *logs) contains(text string) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return strings.Contains(l.text.String(), text)
-}
-
-func (l *logs) count(text string) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return strings.Count(l.text.String(), text)
-}
-
 // TestCopyDoesNotStart checks that a copy of a running node's directory fails to open, and that the original logs the conflict.
 func TestCopyDoesNotStart(t *testing.T) {
 	t.Parallel()
@@ -54,13 +28,13 @@ func TestCopyDoesNotStart(t *testing.T) {
 	n := nodes[1]
 	n.kill()
 	copied := copyOf(t, n)
-	var log logs
-	n.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	log := resptest.NewLog(slog.LevelInfo)
+	n.cfg.Logger = slog.New(log)
 	n.open()
 	if err := copied.tryOpen(); !errors.Is(err, ErrCopy) || !strings.Contains(err.Error(), n.cfg.ClientAdvertise) {
 		t.Errorf("the copy: %v", err)
 	}
-	resptest.WaitFor(t, "the original to log the copy", func() bool { return log.contains(copied.cfg.ClientAdvertise) })
+	resptest.WaitFor(t, "the original to log the copy", func() bool { return log.Count(copied.cfg.ClientAdvertise) > 0 })
 	resptest.WaitFor(t, "all to be well", func() bool { return settled(nodes...) })
 }
 
@@ -73,8 +47,8 @@ func TestLeaderDetectsCopy(t *testing.T) {
 	n := others(nodes, leaderOf(t, nodes))[0]
 	n.kill()
 	copied := copyOf(t, n)
-	var log logs
-	n.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	log := resptest.NewLog(slog.LevelInfo)
+	n.cfg.Logger = slog.New(log)
 	copied.cfg.Logger = n.cfg.Logger
 	// Change the original's address, so that neither process finds the other through the table.
 	n.cfg.PeerAddr = "127.0.0.1:0"
@@ -91,6 +65,6 @@ func TestLeaderDetectsCopy(t *testing.T) {
 	if copied.Store != nil && errors.Is(n.Err(), ErrCopy) && errors.Is(copied.Err(), ErrCopy) {
 		t.Error("both have stopped")
 	}
-	resptest.WaitFor(t, "the other one to be notified", func() bool { return log.contains("with a copy of this node's directory") })
+	resptest.WaitFor(t, "the other one to be notified", func() bool { return log.Count("with a copy of this node's directory") > 0 })
 	mustPropose(t, nodes[0], setting(1))
 }

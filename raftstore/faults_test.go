@@ -57,10 +57,7 @@ func TestUnauthenticatedInputChangesNothing(t *testing.T) {
 // sendRaw sends payload to addr and returns the whole response.
 func sendRaw(t *testing.T, addr string, payload []byte) []byte {
 	t.Helper()
-	c, err := net.Dial("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := resptest.Dial(t, "tcp", addr)
 	defer c.Close()
 	if err := c.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 		t.Fatal(err)
@@ -74,10 +71,7 @@ func sendRaw(t *testing.T, addr string, payload []byte) []byte {
 // forgedAppend returns the wire encoding of an AppendEntries with a huge term.
 func forgedAppend(t *testing.T) []byte {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	ln := resptest.Listen(t, "tcp", "127.0.0.1:0")
 	defer ln.Close()
 	trans, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, time.Second, io.Discard)
 	if err != nil {
@@ -111,10 +105,7 @@ func TestIdleConnectionsDoNotLockOutPeers(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1").open()
 	for range 2 * maxPending {
-		c, err := net.Dial("tcp", n.self.PeerAddr)
-		if err != nil {
-			t.Fatal(err)
-		}
+		c := resptest.Dial(t, "tcp", n.self.PeerAddr)
 		defer c.Close()
 	}
 	joiner := newNode(t, "n2", n).open()
@@ -215,9 +206,7 @@ func TestUnstoredTermIsRetried(t *testing.T) {
 	rest := others(nodes, leader)
 	rest[0].fillDisk()
 	term := rest[0].Status().Term
-	if err := leader.TransferLeadership(t.Context(), rest[1].cfg.ID); err != nil {
-		t.Fatal(err)
-	}
+	leader.mustTransfer(rest[1].cfg.ID)
 	mustPropose(t, rest[1], group(1))
 	resptest.WaitFor(t, "the term to be waited for", func() bool { return rest[0].logs.termPending.Load() != 0 })
 	resptest.WaitFor(t, "the node to stall", rest[0].logs.stalled)
@@ -237,9 +226,7 @@ func TestCloseInterruptsTermRetry(t *testing.T) {
 	leader := leaderOf(t, nodes)
 	rest := others(nodes, leader)
 	rest[0].fillDisk()
-	if err := leader.TransferLeadership(t.Context(), rest[1].cfg.ID); err != nil {
-		t.Fatal(err)
-	}
+	leader.mustTransfer(rest[1].cfg.ID)
 	resptest.WaitFor(t, "the term to be waited for", func() bool { return rest[0].logs.termPending.Load() != 0 })
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout/2)
 	defer cancel()
@@ -271,8 +258,8 @@ func TestSingleNodeSurvivesFullDisk(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n1")
 	fastElections(&n.cfg)
-	var log logs
-	n.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	log := resptest.NewLog(slog.LevelInfo)
+	n.cfg.Logger = slog.New(log)
 	n.cfg.ProposeTimeout = 2 * time.Second
 	n.open()
 	resptest.WaitFor(t, "a cluster of one", func() bool { return settled(n) })
@@ -287,15 +274,15 @@ func TestSingleNodeSurvivesFullDisk(t *testing.T) {
 	if err := n.Status().DiskError; err == nil {
 		t.Error("the status has no disk error")
 	}
-	for line, most := range map[string]int{"the disk refuses the log": 1, "there is no leader": 1, "no longer leads": 1, "level=ERROR": 2} {
-		if got := log.count(line); got > most {
-			t.Errorf("%d lines with %q after %d attempts:\n%s", got, line, attempts.Load(), &log.text)
+	for line, most := range map[string]int{"the disk refuses the log": 1, "there is no leader": 1, "no longer leads": 1, "ERROR ": 2} {
+		if got := log.Count(line); got > most {
+			t.Errorf("%d lines with %q after %d attempts:\n%s", got, line, attempts.Load(), strings.Join(log.Lines(""), "\n"))
 		}
 	}
 	n.repairDisk()
 	resptest.WaitFor(t, "the node to lead again", func() bool { return n.IsLeader() && n.Status().DiskError == nil })
 	mustPropose(t, n, setting(2))
-	if log.count("the Raft log is writable again") != 1 {
+	if log.Count("the Raft log is writable again") != 1 {
 		t.Error("the recovery is not logged")
 	}
 }

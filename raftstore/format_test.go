@@ -87,9 +87,7 @@ func TestFormatWaitsForUnreachableNode(t *testing.T) {
 	if got := nodes[0].State().Format; got != topology.StateFormat-1 {
 		t.Errorf("format %d", got)
 	}
-	if err := nodes[0].RemoveNode(t.Context(), Removal{ID: "n3", Force: true}); err != nil {
-		t.Fatal(err)
-	}
+	nodes[0].mustRemove(Removal{ID: "n3", Force: true})
 	resptest.WaitFor(t, "the others to upgrade", func() bool { return nodes[1].State().Format == topology.StateFormat })
 }
 

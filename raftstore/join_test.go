@@ -82,9 +82,7 @@ func TestIDTaken(t *testing.T) {
 	if err := dead.tryOpen(); !errors.Is(err, ErrJoinRefused) || !strings.Contains(err.Error(), "CODIS.NODE REMOVE n2") {
 		t.Errorf("the ID of a dead node: %v", err)
 	}
-	if err := leaderOf(t, []*node{nodes[0], living}).RemoveNode(t.Context(), Removal{ID: "n2"}); err != nil {
-		t.Fatal(err)
-	}
+	leaderOf(t, []*node{nodes[0], living}).mustRemove(Removal{ID: "n2"})
 	dead.open()
 	resptest.WaitFor(t, "the ID to be used again", func() bool { return settled(nodes[0], living, dead) })
 }
@@ -114,9 +112,7 @@ func TestRemovedVoterIDIsNotInherited(t *testing.T) {
 	}
 	newNode(t, "n4", leader).open()
 	resptest.WaitFor(t, "the leader to know n4", func() bool { _, learners := leader.servers(); return len(learners) == 1 })
-	if err := leader.RemoveNode(t.Context(), Removal{ID: gone.cfg.ID}); err != nil {
-		t.Fatal(err)
-	}
+	leader.mustRemove(Removal{ID: gone.cfg.ID})
 	gone.kill()
 	successor := newNode(t, gone.cfg.ID, leader).open()
 	resptest.WaitFor(t, "the ID to be used again", func() bool { return successor.isSelf(leader.State().Nodes[gone.cfg.ID]) })
@@ -210,9 +206,7 @@ func TestWipedNodeNeedsNewID(t *testing.T) {
 	fresh.cfg.ID = "n9"
 	fresh.open()
 	resptest.WaitFor(t, "the new node to be a voter", func() bool { return leader.State().Nodes["n9"].Voter })
-	if err := leader.RemoveNode(t.Context(), Removal{ID: wiped.cfg.ID}); err != nil {
-		t.Fatal(err)
-	}
+	leader.mustRemove(Removal{ID: wiped.cfg.ID})
 	rest := append(others(nodes, wiped), fresh)
 	resptest.WaitFor(t, "three voters", func() bool { return settled(rest...) })
 	mustPropose(t, fresh, group(1))
@@ -240,11 +234,7 @@ func TestWrongSecret(t *testing.T) {
 func TestClientPassword(t *testing.T) {
 	t.Parallel()
 	first := newNode(t, "n1").open()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
+	ln := resptest.Listen(t, "tcp", "127.0.0.1:0")
 	server := redcon.NewServer("", func(conn redcon.Conn, cmd redcon.Command) {
 		switch {
 		case strings.EqualFold(string(cmd.Args[0]), "AUTH") && string(cmd.Args[1]) == "open":

@@ -42,9 +42,7 @@ func TestLeaderWork(t *testing.T) {
 			}
 			return true
 		})
-		if err := leader.TransferLeadership(t.Context(), ""); err != nil {
-			t.Fatal(err)
-		}
+		leader.mustTransfer("")
 	}
 	for _, n := range nodes {
 		n.kill()
@@ -77,9 +75,7 @@ func TestLeaderWorkSeesTheTable(t *testing.T) {
 	for i := range 4 {
 		leader := leaderOf(t, nodes)
 		outcome := mustPropose(t, leader, setting(i+1))
-		if err := leader.TransferLeadership(t.Context(), ""); err != nil {
-			t.Fatal(err)
-		}
+		leader.mustTransfer("")
 		if got := next(); got < outcome.Epoch {
 			t.Errorf("the work began with epoch %d, %d was committed before", got, outcome.Epoch)
 		}

@@ -19,9 +19,7 @@ func TestRemoveNode(t *testing.T) {
 	gone, stays := others(nodes, leader)[0], others(nodes, leader)[1]
 	term := leader.Status().Term
 	// Send the request through a follower.
-	if err := stays.RemoveNode(t.Context(), Removal{ID: gone.cfg.ID, Who: "someone"}); err != nil {
-		t.Fatal(err)
-	}
+	stays.mustRemove(Removal{ID: gone.cfg.ID, Who: "someone"})
 	resptest.WaitFor(t, "the removed node to notice", func() bool { return gone.Err() != nil })
 	if !errors.Is(gone.Err(), ErrRemoved) || !gone.Status().Removed || gone.Status().Role != RoleStopped {
 		t.Errorf("error %v, status %+v", gone.Err(), gone.Status())
@@ -55,9 +53,7 @@ func TestRemoveLeader(t *testing.T) {
 	t.Parallel()
 	nodes := newClusterWith(t, 3, fastElections)
 	leader := leaderOf(t, nodes)
-	if err := leader.RemoveNode(t.Context(), Removal{ID: leader.cfg.ID}); err != nil {
-		t.Fatal(err)
-	}
+	leader.mustRemove(Removal{ID: leader.cfg.ID})
 	rest := others(nodes, leader)
 	resptest.WaitFor(t, "two nodes", func() bool { return settled(rest...) })
 	resptest.WaitFor(t, "the old leader to notice", func() bool { return errors.Is(leader.Err(), ErrRemoved) })
@@ -71,9 +67,7 @@ func TestRemovedWhileDown(t *testing.T) {
 	leader := leaderOf(t, nodes)
 	gone := others(nodes, leader)[0]
 	gone.kill()
-	if err := leader.RemoveNode(t.Context(), Removal{ID: gone.cfg.ID}); err != nil {
-		t.Fatal(err)
-	}
+	leader.mustRemove(Removal{ID: gone.cfg.ID})
 	rest := others(nodes, gone)
 	resptest.WaitFor(t, "two nodes", func() bool { return settled(rest...) })
 	term := leader.Status().Term
@@ -92,9 +86,7 @@ func TestReplacedWhileDown(t *testing.T) {
 	leader := leaderOf(t, nodes)
 	gone := others(nodes, leader)[0]
 	gone.kill()
-	if err := leader.RemoveNode(t.Context(), Removal{ID: gone.cfg.ID}); err != nil {
-		t.Fatal(err)
-	}
+	leader.mustRemove(Removal{ID: gone.cfg.ID})
 	successor := newNode(t, gone.cfg.ID, leader).open()
 	now := append(others(nodes, gone), successor)
 	resptest.WaitFor(t, "three nodes", func() bool { return settled(now...) })

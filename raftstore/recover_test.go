@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"net"
 	"os"
 	"strings"
 	"testing"
@@ -246,11 +245,7 @@ func listenTLS(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { ln.Close() })
+	ln := resptest.Listen(t, "tcp", "127.0.0.1:0")
 	go func() { // exits when ln is closed
 		for {
 			conn, err := ln.Accept()

@@ -204,9 +204,7 @@ func TestDeposedLeaderGrantsNothing(t *testing.T) {
 	if _, err := leases.renew(t.Context(), next.renewer.renewal()); err != nil {
 		t.Fatal(err)
 	}
-	if err := leader.TransferLeadership(t.Context(), next.cfg.ID); err != nil {
-		t.Fatal(err)
-	}
+	leader.mustTransfer(next.cfg.ID)
 	for _, n := range c.nodes {
 		if _, err := leases.renew(t.Context(), n.renewer.renewal()); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("renewal of %s: %v", n.cfg.ID, err)
@@ -214,9 +212,7 @@ func TestDeposedLeaderGrantsNothing(t *testing.T) {
 	}
 	// Re-electing the same node does not revive its old ledger.
 	resptest.WaitFor(t, "leases from the next leader", func() bool { return next.leadership.leases.Load() != nil })
-	if err := next.TransferLeadership(t.Context(), leader.cfg.ID); err != nil {
-		t.Fatal(err)
-	}
+	next.mustTransfer(leader.cfg.ID)
 	resptest.WaitFor(t, "a new leases", func() bool { b := leader.leadership.leases.Load(); return b != nil && b != leases })
 	if _, err := leases.renew(t.Context(), next.renewer.renewal()); !errors.Is(err, ErrNotLeader) {
 		t.Errorf("renewal out of the old leases: %v", err)
@@ -264,9 +260,7 @@ func TestStoppedNodeHasNoLease(t *testing.T) {
 	c := newLeased(t, 3, time.Second, fastElections)
 	leader := leaderOf(t, c.nodes)
 	removed, closed := others(c.nodes, leader)[0], others(c.nodes, leader)[1]
-	if err := leader.RemoveNode(t.Context(), Removal{ID: removed.cfg.ID}); err != nil {
-		t.Fatal(err)
-	}
+	leader.mustRemove(Removal{ID: removed.cfg.ID})
 	resptest.WaitFor(t, "the removed node to stop", func() bool { return removed.Err() != nil })
 	if until := removed.LeaseUntil(); until != 0 {
 		t.Errorf("the removed node has a lease for %s", time.Duration(until-c.now()))
@@ -343,9 +337,7 @@ func TestReports(t *testing.T) {
 				t.Errorf("%s, a follower, has reports", n.cfg.ID)
 			}
 		}
-		if err := leader.TransferLeadership(t.Context(), ""); err != nil {
-			t.Fatal(err)
-		}
+		leader.mustTransfer("")
 	}
 }
 

@@ -48,10 +48,7 @@ func stoppedWithSnapshots(t *testing.T) (n *node, table string) {
 // flip changes one byte of a file.
 func flip(t *testing.T, path string, at float64) {
 	t.Helper()
-	text, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	text := resptest.ReadFile(t, path)
 	text[int(at*float64(len(text)-1))] ^= 1
 	if err := os.WriteFile(path, text, fileMode); err != nil {
 		t.Fatal(err)
@@ -123,10 +120,7 @@ func TestMemberWithoutItsLog(t *testing.T) {
 	nodes := newCluster(t, 3)
 	n := nodes[2]
 	n.kill()
-	old, err := os.ReadFile(filepath.Join(n.cfg.Dir, raftFile))
-	if err != nil {
-		t.Fatal(err)
-	}
+	old := resptest.ReadFile(t, filepath.Join(n.cfg.Dir, raftFile))
 	n.open()
 	mustPropose(t, nodes[0], setting(1))
 	sameTables(t, nodes...)

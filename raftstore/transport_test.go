@@ -20,9 +20,7 @@ func TestRestartedNodeIsReached(t *testing.T) {
 	nodes := newCluster(t, 3)
 	first := leaderOf(t, nodes)
 	second, restarted := others(nodes, first)[0], others(nodes, first)[1]
-	if err := first.TransferLeadership(t.Context(), second.cfg.ID); err != nil {
-		t.Fatal(err)
-	}
+	first.mustTransfer(second.cfg.ID)
 	restarted.kill()
 	restarted.open()
 	id := raft.ServerID(restarted.cfg.ID)

@@ -193,7 +193,7 @@ func TestUnauthenticatedInputIsBounded(t *testing.T) {
 // output limit.
 func TestUnauthenticatedOutputIsBounded(t *testing.T) {
 	t.Parallel()
-	log := new(logRecorder)
+	log := resptest.NewLog(slog.LevelWarn)
 	r, _ := newCluster(t, 1, Config{Password: "secret", Logger: slog.New(log)})
 	w := dialWire(t, r)
 	junk := []byte(strings.Repeat("ping\r\n", 1<<15))
@@ -208,7 +208,7 @@ func TestUnauthenticatedOutputIsBounded(t *testing.T) {
 			t.Fatalf("%d bytes are buffered for an unauthenticated client", n)
 		}
 	}
-	if n := log.count("unauthenticated clients"); n != 1 {
+	if n := log.Count("unauthenticated clients"); n != 1 {
 		t.Errorf("%d log lines", n)
 	}
 }

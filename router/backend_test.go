@@ -2,7 +2,6 @@ package router
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"io"
 	"net"
@@ -34,12 +33,7 @@ func withSettings(tb testing.TB, s *topology.State, pairs ...string) *topology.S
 // dialClient opens a blocking client to the router, for use on any goroutine.
 func dialClient(tb testing.TB, r *Router) *resp.Client {
 	tb.Helper()
-	c, err := resp.Dial(context.Background(), resp.ClientOptions{Addr: r.Addr(), Timeout: 20 * time.Second})
-	if err != nil {
-		tb.Fatal(err)
-	}
-	tb.Cleanup(func() { _ = c.Close() })
-	return c
+	return resptest.Connect(tb, resp.ClientOptions{Addr: r.Addr(), Timeout: 20 * time.Second})
 }
 
 func TestBackendKilledAndReturned(t *testing.T) {
@@ -80,9 +74,7 @@ func TestBackendPaused(t *testing.T) {
 	setting(t, r, "backend-timeout", "300ms")
 	want := "-ERR group 1 server " + servers[0].Addr + ": timed out waiting for the reply, outcome unknown\r\n"
 	for range 2 {
-		if got := w.read(); got != want {
-			t.Fatalf("got %q, want %q", got, want)
-		}
+		w.wantNext(want)
 	}
 	if wait := time.Since(start); wait < 300*time.Millisecond {
 		t.Errorf("timed out after %v already", wait)
@@ -165,9 +157,7 @@ func TestBackendReplyInPieces(t *testing.T) {
 	key := keysOf(r, 1, 1, "a")[0]
 	w.send(strings.Repeat("GET "+key+"\r\n", len(replies)))
 	for _, want := range replies {
-		if got := w.read(); got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
+		w.wantNext(want)
 	}
 }
 
@@ -271,9 +261,7 @@ func TestBackendBackoff(t *testing.T) {
 			key := keysOf(r, 1, 1, "a")[0]
 			start, requested := time.Now(), 0
 			for ; time.Since(start) < time.Second || fake.Accepted.Load() < 2; requested++ {
-				if got := w.do("GET", key); !strings.HasPrefix(got, "-ERR group 1 server "+fake.Addr) {
-					t.Fatalf("got %q", got)
-				}
+				w.wantPrefix("-ERR group 1 server "+fake.Addr, "GET", key)
 			}
 			// Dials happen at 0, 50, 150, 350 and 750 ms, and perhaps once more. Each connection that broke with a request in
 			// flight causes one more dial, for CLIENT KILL.
@@ -290,9 +278,7 @@ func TestBackendBackoff(t *testing.T) {
 		w := dialWire(t, r)
 		start, dials := time.Now(), uint64(0)
 		for time.Since(start) < time.Second || dials < 2 {
-			if got := w.do("GET", "a"); !strings.Contains(got, "connection refused") {
-				t.Fatalf("got %q", got)
-			}
+			w.wantPart("connection refused", "GET", "a")
 			servers, err := r.gatherServers(t.Context())
 			if err != nil {
 				t.Fatal(err)
@@ -378,10 +364,6 @@ func TestRequestsWaitForLostMaster(t *testing.T) {
 	server.Kill()
 	late := send("GET " + key)[0]
 	skew.Store(int64(time.Minute))
-	if got := late.read(); !strings.HasPrefix(got, "-ERR group 1 server "+server.Addr) {
-		t.Errorf("got %q", got)
-	}
-	if got := late.do("GET", key); !strings.HasPrefix(got, "-ERR group 1 server "+server.Addr) {
-		t.Errorf("got %q", got)
-	}
+	late.wantNextPrefix("-ERR group 1 server " + server.Addr)
+	late.wantPrefix("-ERR group 1 server "+server.Addr, "GET", key)
 }

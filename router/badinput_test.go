@@ -1,7 +1,6 @@
 package router
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"log/slog"
@@ -18,44 +17,11 @@ import (
 
 const testTimeout = resptest.Patience
 
-// logRecorder is a slog.Handler that records warnings and errors.
-type logRecorder struct {
-	mu       sync.Mutex
-	messages []string
-}
-
-func (l *logRecorder) Enabled(context.Context, slog.Level) bool { return true }
-func (l *logRecorder) WithAttrs([]slog.Attr) slog.Handler       { return l }
-func (l *logRecorder) WithGroup(string) slog.Handler            { return l }
-func (l *logRecorder) Handle(_ context.Context, r slog.Record) error {
-	if r.Level >= slog.LevelWarn {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.messages = append(l.messages, r.Message)
-	}
-	return nil
-}
-
-// count returns how many messages contain part.
-func (l *logRecorder) count(part string) (n int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, m := range l.messages {
-		if strings.Contains(m, part) {
-			n++
-		}
-	}
-	return n
-}
-
 // exchange sends bytes and a final ECHO on a new connection. It returns everything received before the ECHO's reply or the end of
 // the connection.
 func exchange(tb testing.TB, addr string, bytes string) (reply string, closed bool) {
 	tb.Helper()
-	conn, err := net.Dial("tcp", addr)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	conn := resptest.Dial(tb, "tcp", addr)
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(testTimeout))
 	const end = "$5\r\n*END*\r\n"
@@ -162,13 +128,13 @@ func TestCrossProtocolAttack(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
-			log := new(logRecorder)
+			log := resptest.NewLog(slog.LevelWarn)
 			r, _ := newCluster(t, 1, Config{Logger: slog.New(log)})
 			got, closed := exchange(t, r.Addr(), tt.send)
 			if !closed || got != tt.want {
 				t.Errorf("got %q, closed %v", got, closed)
 			}
-			if n := log.count("cross-protocol attack"); n != 1 {
+			if n := log.Count("cross-protocol attack"); n != 1 {
 				t.Errorf("%d log lines, want 1", n)
 			}
 			dialWire(t, r).wantReply("$-1\r\n", "GET", "smuggled")
@@ -179,7 +145,7 @@ func TestCrossProtocolAttack(t *testing.T) {
 // TestWarningsAreRateLimited checks that many rejected clients do not flood the log.
 func TestWarningsAreRateLimited(t *testing.T) {
 	t.Parallel()
-	log := new(logRecorder)
+	log := resptest.NewLog(slog.LevelWarn)
 	r := newRouter(t, Config{Logger: slog.New(log), Loops: 1}, nil)
 	start := time.Now()
 	for range 200 {
@@ -188,10 +154,10 @@ func TestWarningsAreRateLimited(t *testing.T) {
 		w.wantClosed()
 	}
 	seconds := int(time.Since(start).Seconds()) + 1
-	if n := log.count("cross-protocol attack"); n < 1 || n > maxWarnings*(seconds+1) {
+	if n := log.Count("cross-protocol attack"); n < 1 || n > maxWarnings*(seconds+1) {
 		t.Errorf("%d log lines in %d seconds", n, seconds)
 	}
-	if n := log.count("are suppressed"); n < 1 {
+	if n := log.Count("are suppressed"); n < 1 {
 		t.Error("the log does not say that there was more")
 	}
 }

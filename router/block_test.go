@@ -189,7 +189,7 @@ func TestHungGroupDelaysNoOtherWaiter(t *testing.T) {
 	first.wantNoReply()
 	second.send("BLPOP " + healthy + " 0\r\n")
 	second.wantNoReply()
-	n.direct(n.master, "RPUSH", healthy, "x")
+	n.master.Do(t, "RPUSH", healthy, "x")
 	second.wantNext("*2\r\n" + bulk(healthy) + bulk("x"))
 }
 
@@ -205,9 +205,7 @@ func TestBlockedClientSeesUnreportedChanges(t *testing.T) {
 		}
 		other.do("XADD", "s", "1-1", "f", "v")
 		other.do("XREADGROUP", "GROUP", "g", "dead", "STREAMS", "s", ">")
-		if got := w.do("XREADGROUP", "GROUP", "g", "c", "BLOCK", "9000", "CLAIM", "300", "STREAMS", "s", ">"); !strings.Contains(got, "1-1") {
-			t.Errorf("got %q", got)
-		}
+		w.wantPart("1-1", "XREADGROUP", "GROUP", "g", "c", "BLOCK", "9000", "CLAIM", "300", "STREAMS", "s", ">")
 	})
 	w.send("XREADGROUP GROUP g c BLOCK 9000 STREAMS s >\r\n")
 	waitBlocked(t, r, 1)
@@ -239,9 +237,7 @@ func TestReadOfNewEntriesWaitsForPause(t *testing.T) {
 	n.done()
 	waitBlocked(t, n.r, 1)
 	dialWire(t, n.r).wantReply("$3\r\n1-1\r\n", "XADD", key, "1-1", "f", "v")
-	if got := w.read(); !strings.Contains(got, "1-1") {
-		t.Errorf("got %q", got)
-	}
+	w.wantNextPart("1-1")
 }
 
 // TestKeysArePolledWithoutTracking denies CLIENT TRACKING to the proxy's user (COMMANDS B12).
@@ -249,9 +245,7 @@ func TestKeysArePolledWithoutTracking(t *testing.T) {
 	resptest.Needs(t, 6, 0)
 	t.Parallel()
 	server := resptest.StartRedis(t)
-	if _, err := server.Client(t).Do(t.Context(), "ACL", "SETUSER", "proxy", "on", ">secret", "~*", "&*", "+@all", "-client|tracking"); err != nil {
-		t.Fatal(err)
-	}
+	server.Do(t, "ACL", "SETUSER", "proxy", "on", ">secret", "~*", "&*", "+@all", "-client|tracking")
 	r := newRouter(t, Config{}, withSettings(t, newState(t, server.Addr), "backend-user", "proxy", "backend-password", "secret"))
 	w := dialWire(t, r)
 	w.send("BLPOP k 0\r\n")
@@ -269,9 +263,7 @@ func TestUnblock(t *testing.T) {
 	for reason, want := range map[string]string{"TIMEOUT": "*-1\r\n", "ERROR": unblockedText} {
 		w.send("BLPOP k 0\r\n")
 		waitBlocked(t, r, 1)
-		if got := other.do("INFO", "clients"); !strings.Contains(got, "\r\nblocked_clients:1\r\n") {
-			t.Errorf("INFO: %q", got)
-		}
+		other.wantPart("\r\nblocked_clients:1\r\n", "INFO", "clients")
 		other.wantReply(":1\r\n", "CLIENT", "UNBLOCK", id, reason)
 		w.wantNext(want)
 	}
@@ -359,7 +351,5 @@ func TestWrongTypeHidesNoEntries(t *testing.T) {
 	waitBlocked(t, r, 1)
 	other.do("SET", "{a}s", "1")
 	other.do("XADD", "{a}t", "1", "f", "v")
-	if got := w.read(); !strings.HasPrefix(got, "-WRONGTYPE") {
-		t.Errorf("got %q", got)
-	}
+	w.wantNextPrefix("-WRONGTYPE")
 }

@@ -54,9 +54,7 @@ func TestDroppedMessage(t *testing.T) {
 	servers[0].Do(t, "PUBLISH", "a", strings.Repeat("x", 10<<20))
 	servers[0].Do(t, "PUBLISH", "b", "after")
 	hit.wantClosed()
-	if got := other.read(); got != frameOf("message", "b", "after") {
-		t.Errorf("got %q", got)
-	}
+	other.wantNext(frameOf("message", "b", "after"))
 }
 
 // TestHugeValuesInAPipeline checks that buffers passed on without a copy keep their content and are counted once.

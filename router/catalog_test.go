@@ -51,10 +51,7 @@ func TestModuleCommands(t *testing.T) {
 func TestEveryKeyedCommandIsKnown(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
-	all, err := servers[0].Client(t).Do(t.Context(), "COMMAND")
-	if err != nil {
-		t.Fatal(err)
-	}
+	all := resptest.Do(t, servers[0].Client(t), "COMMAND")
 	w := dialWire(t, r)
 	for _, c := range all.Array {
 		if c.Array[3].Int > 0 {

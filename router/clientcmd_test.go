@@ -31,9 +31,9 @@ func parseClientLine(tb testing.TB, line string) clientLine {
 // textOf returns the text of a bulk string reply.
 func textOf(tb testing.TB, reply string) string {
 	tb.Helper()
-	r, n, err := resp.ParseReply([]byte(reply))
-	if err != nil || n != len(reply) || r.Kind != resp.KindBulk {
-		tb.Fatalf("%q is no bulk string: %v", reply, err)
+	r := resptest.Parse(tb, reply)
+	if r.Kind != resp.KindBulk {
+		tb.Fatalf("%q is no bulk string", reply)
 	}
 	return string(r.Str)
 }

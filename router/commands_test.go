@@ -1,7 +1,6 @@
 package router
 
 import (
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -37,11 +36,7 @@ func splitLine(tb testing.TB, line string) []string {
 // elements returns the sorted strings of an array reply.
 func elements(tb testing.TB, reply string) []string {
 	tb.Helper()
-	r, _, err := resp.ParseReply([]byte(reply))
-	if err != nil {
-		tb.Fatalf("%q: %v", reply, err)
-	}
-	texts := r.Strings()
+	texts := resptest.Parse(tb, reply).Strings()
 	slices.Sort(texts)
 	return texts
 }
@@ -55,10 +50,7 @@ func TestCommandsMatchRedis(t *testing.T) {
 
 func (p *pair) runCommands() {
 	t := p.tb
-	text, err := os.ReadFile("testdata/commands.txt")
-	if err != nil {
-		t.Fatal(err)
-	}
+	text := resptest.ReadFile(t, "testdata/commands.txt")
 	for line := range strings.Lines(string(text)) {
 		line = strings.TrimSuffix(line, "\n")
 		if line == "" || line[0] == '#' {
@@ -88,10 +80,7 @@ func TestCommandsRefused(t *testing.T) {
 	r, servers := newCluster(t, 2, Config{})
 	w := dialWire(t, r)
 	w.wantReply("+OK\r\n", "SET", "witness", "1")
-	golden, err := os.ReadFile("command/testdata/table.golden")
-	if err != nil {
-		t.Fatal(err)
-	}
+	golden := resptest.ReadFile(t, "command/testdata/table.golden")
 	tried := 0
 	for line := range strings.Lines(string(golden)) {
 		fields := strings.Fields(line)

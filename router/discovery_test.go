@@ -13,11 +13,7 @@ import (
 func newDiscoveryRouter(t *testing.T) (r *Router, cluster, sentinel string) {
 	t.Helper()
 	listen := func() net.Listener {
-		ln, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		return ln
+		return resptest.Listen(t, "tcp", "127.0.0.1:0")
 	}
 	cfg := Config{NodeID: "n1", ClusterListener: listen(), SentinelListener: listen()}
 	r = newRouter(t, cfg, newState(t, resptest.StartRedis(t).Addr))

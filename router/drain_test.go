@@ -327,16 +327,8 @@ func TestStartErrors(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := func(name string) string { return filepath.Join(dir, name) }
-	busyTCP, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer busyTCP.Close()
-	busyUnix, err := net.Listen("unix", path("busy"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer busyUnix.Close()
+	busyTCP := resptest.Listen(t, "tcp", "127.0.0.1:0")
+	resptest.Listen(t, "unix", path("busy"))
 	if err := os.WriteFile(path("file"), []byte("precious"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -422,18 +414,11 @@ func crowded(tb testing.TB, path string) {
 func TestDeadSocketIsReplaced(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "dead")
-	ln, err := net.Listen("unix", path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	ln := resptest.Listen(t, "unix", path)
 	ln.(*net.UnixListener).SetUnlinkOnClose(false)
 	_ = ln.Close()
 	newRouter(t, Config{Unix: path}, nil)
-	conn, err := net.Dial("unix", path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
+	conn := resptest.Dial(t, "unix", path)
 	_, _ = io.WriteString(conn, "ping\r\nquit\r\n")
 	if got, err := io.ReadAll(conn); string(got) != "+PONG\r\n+OK\r\n" {
 		t.Errorf("got %q, %v", got, err)

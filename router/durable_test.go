@@ -81,9 +81,7 @@ func TestDurableCountsOwnReplicas(t *testing.T) {
 				exclude(n, other.Addr)
 				n.waitAcked()
 			}
-			if got := w.do("SET", key, "2"); !strings.HasPrefix(got, "-NOREPLICAS the write was applied on group 1's master, but only 0 of 1 ") {
-				t.Errorf("got %q", got)
-			}
+			w.wantPrefix("-NOREPLICAS the write was applied on group 1's master, but only 0 of 1 ", "SET", key, "2")
 			w.wantReply(":0\r\n", "WAIT", "1", "50")
 			n.replica.Continue(t)
 			n.set("durability-timeout", "20s")
@@ -235,9 +233,9 @@ func TestPauseWaitsForDurableWrite(t *testing.T) {
 	w.wantReply("+OK\r\n", "SET", key, "1")
 	n.replica.Pause(t)
 	w.send("SET " + key + " 2\r\n")
-	resptest.WaitFor(t, "the write is at the master", func() bool { return n.direct(n.master, "GET", key) == "2" })
+	resptest.WaitFor(t, "the write is at the master", func() bool { return n.master.Do(t, "GET", key) == "2" })
 	n.begin(topology.PromotionSwitchover)
-	n.wantNotAcked("a WAIT is in flight")
+	n.wantUnacked("a WAIT is in flight")
 	n.replica.Continue(t)
 	w.wantNext("+OK\r\n")
 	n.waitAcked()
@@ -249,15 +247,13 @@ func TestDurableAfterMigration(t *testing.T) {
 	m := newMover(t, Config{})
 	key := m.keys(1, "k")[0]
 	w := dialWire(t, m.r)
-	m.at(1, "SET", key, "1")
+	m.servers[1].Do(t, "SET", key, "1")
 	m.hold()
 	m.waitAcked()
 	m.apply(topology.SlotsSwitch{Job: m.job, Epoch: m.epoch})
 	m.apply(topology.SettingSet{Name: "durability-replicas", Value: "1"})
 	m.apply(topology.SettingSet{Name: "durability-timeout", Value: "50ms"})
-	if got := w.do("INCR", key); !strings.HasPrefix(got, "-NOREPLICAS the write was applied on group 2's master") {
-		t.Errorf("got %q", got)
-	}
+	w.wantPrefix("-NOREPLICAS the write was applied on group 2's master", "INCR", key)
 	w.wantReply("$1\r\n2\r\n", "GET", key)
 }
 
@@ -303,7 +299,7 @@ func TestDurableLosesNothing(t *testing.T) {
 	n.set("durability-replicas", "0")
 	for i, key := range keys {
 		var got int
-		_, _ = fmt.Sscan(n.direct(n.replica, "GET", key), &got)
+		_, _ = fmt.Sscan(n.replica.Do(t, "GET", key), &got)
 		if got < acknowledged[i] {
 			t.Errorf("%s: %d was acknowledged, the new master has %d", key, acknowledged[i], got)
 		}

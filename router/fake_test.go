@@ -69,11 +69,7 @@ func dialAddr(tb testing.TB, addr string) *wire {
 
 func dialNetwork(tb testing.TB, network, addr string) *wire {
 	tb.Helper()
-	conn, err := net.Dial(network, addr)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	tb.Cleanup(func() { _ = conn.Close() })
+	conn := resptest.Dial(tb, network, addr)
 	_ = conn.SetDeadline(time.Now().Add(time.Minute))
 	return &wire{tb: tb, conn: conn, r: bufio.NewReaderSize(conn, 64<<10)}
 }

@@ -1,7 +1,6 @@
 package router
 
 import (
-	"strings"
 	"testing"
 	"time"
 
@@ -18,7 +17,7 @@ func TestPauseMetrics(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	registry.MustRegister(m.r.Collector())
 	key := m.keys(1, "k")[0]
-	m.at(0, "SET", key, "1")
+	m.servers[0].Do(t, "SET", key, "1")
 	w := dialWire(t, m.r)
 	m.hold()
 	w.send("GET " + key + "\r\n")
@@ -29,9 +28,7 @@ func TestPauseMetrics(t *testing.T) {
 	})
 	time.Sleep(20 * time.Millisecond) // exceed the deadline that is set next
 	m.apply(topology.SettingSet{Name: "hold-deadline", Value: "10ms"})
-	if got := w.read(); !strings.HasPrefix(got, "-TRYAGAIN") {
-		t.Fatalf("got %q", got)
-	}
+	w.wantNextPrefix("-TRYAGAIN")
 	m.apply(topology.SlotsRelease{Job: m.job, Epoch: m.epoch})
 	w.wantReply("$1\r\n1\r\n", "GET", key)
 	now := gatherMetrics(t, registry)

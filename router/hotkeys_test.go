@@ -160,9 +160,7 @@ func TestHotKeysSpareTheServer(t *testing.T) {
 	}
 	for _, w := range clients {
 		for range reads {
-			if got := w.read(); got != bulk("v") {
-				t.Fatalf("got %q", got)
-			}
+			w.wantNext(bulk("v"))
 		}
 	}
 	if calls := resp.ParseInfo(server.Do(t, "INFO", "commandstats"))["cmdstat_get"]; calls != "" {

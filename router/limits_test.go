@@ -18,42 +18,6 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// live is a router whose state a test can change.
-type live struct {
-	tb    testing.TB
-	r     *Router
-	state *topology.State
-}
-
-// newLive starts n redis-servers and a router, with alternating setting names and values.
-func newLive(tb testing.TB, n int, cfg Config, settings ...string) *live {
-	tb.Helper()
-	r, servers := newCluster(tb, n, cfg)
-	var addrs []string
-	for _, s := range servers {
-		addrs = append(addrs, s.Addr)
-	}
-	v := &live{tb: tb, r: r, state: newState(tb, addrs...)}
-	v.set(settings...)
-	return v
-}
-
-// set changes settings and waits until every loop has adopted them.
-func (v *live) set(settings ...string) {
-	v.tb.Helper()
-	v.use(withSettings(v.tb, v.state, settings...))
-}
-
-// use installs a state and waits until every loop has adopted it.
-func (v *live) use(s *topology.State) {
-	v.tb.Helper()
-	v.state = s
-	v.r.SetState(s)
-	if err := v.r.eachLoop(v.tb.Context(), func(*loop) {}); err != nil {
-		v.tb.Fatal(err)
-	}
-}
-
 func array(n int, arg string) string {
 	return fmt.Sprintf("*%d\r\n", n) + strings.Repeat(bulk(arg), n)
 }
@@ -159,14 +123,14 @@ func TestLimitLoweredInsideAFrame(t *testing.T) {
 // TestQueryBufferLimit checks that an oversized request closes its client, while an oversized pipeline only causes backpressure.
 func TestQueryBufferLimit(t *testing.T) {
 	t.Parallel()
-	log := new(logRecorder)
+	log := resptest.NewLog(slog.LevelWarn)
 	v := newLive(t, 2, Config{Logger: slog.New(log)}, "client-query-buffer-limit", "4mb")
 	w := dialWire(t, v.r)
 	w.wantReply("+OK\r\n", "SET", "a", strings.Repeat("x", 3<<20))
 	over := dialWire(t, v.r)
 	_, _ = over.conn.Write(resp.AppendCommandStrings(nil, "SET", "b", strings.Repeat("x", 5<<20))) // the node may close the connection during the write
 	over.wantClosed()
-	if n := log.count("query buffer limit"); n != 1 {
+	if n := log.Count("query buffer limit"); n != 1 {
 		t.Errorf("%d log lines", n)
 	}
 	w.wantReply("$-1\r\n", "GET", "b")
@@ -182,7 +146,7 @@ func TestQueryBufferLimit(t *testing.T) {
 // TestOutputBufferLimit checks that a client that never reads is closed at the limit, with bounded memory and no effect on others.
 func TestOutputBufferLimit(t *testing.T) {
 	t.Parallel()
-	log := new(logRecorder)
+	log := resptest.NewLog(slog.LevelWarn)
 	v := newLive(t, 2, Config{Logger: slog.New(log)}, "client-output-buffer-limit", "4mb")
 	other := dialWire(t, v.r)
 	const size = 100_000
@@ -198,7 +162,7 @@ func TestOutputBufferLimit(t *testing.T) {
 		}
 		return v.r.clients.Load() == 1
 	})
-	if n := log.count("output buffer limit"); n != 1 {
+	if n := log.Count("output buffer limit"); n != 1 {
 		t.Errorf("%d log lines", n)
 	}
 	checkTagged(t, other, "other")
@@ -411,10 +375,10 @@ func TestOperatorsReserve(t *testing.T) {
 // TestDescriptorsCapMaxClients checks that the file descriptor limit caps maxclients, and that the node warns only once.
 func TestDescriptorsCapMaxClients(t *testing.T) {
 	t.Parallel()
-	log := new(logRecorder)
+	log := resptest.NewLog(slog.LevelWarn)
 	v := newLive(t, 1, Config{Logger: slog.New(log)}, "maxclients", "16000000")
 	v.set("hold-deadline", "3s")
-	if n := log.count("ulimit -n"); n != 1 {
+	if n := log.Count("ulimit -n"); n != 1 {
 		t.Errorf("%d warnings", n)
 	}
 	want := fmt.Sprint(clientFiles())
@@ -450,14 +414,14 @@ func TestIdleTimeout(t *testing.T) {
 // TestNodeMemoryLimit checks that the largest clients are closed when the budget is exceeded, and that small ones are unaffected.
 func TestNodeMemoryLimit(t *testing.T) {
 	t.Parallel()
-	log := new(logRecorder)
+	log := resptest.NewLog(slog.LevelWarn)
 	v := newLive(t, 2, Config{Logger: slog.New(log), Loops: 2}, "node-memory-limit", "16mb")
 	small := dialWire(t, v.r)
 	setBig(t, small, "big", 100_000)
 	for range 4 { // each client stays far below the per-client limit
 		dialWire(t, v.r).send(strings.Repeat("get big\r\n", 200))
 	}
-	resptest.WaitFor(t, "a client is closed for memory", func() bool { return log.count("node-memory-limit") > 0 })
+	resptest.WaitFor(t, "a client is closed for memory", func() bool { return log.Count("node-memory-limit") > 0 })
 	for range 20 {
 		checkTagged(t, small, "small")
 	}
@@ -476,11 +440,7 @@ func TestUnixSocket(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "codis.sock")
 	r, _ := newCluster(t, 1, Config{Unix: path})
-	conn, err := net.Dial("unix", path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
+	conn := resptest.Dial(t, "unix", path)
 	if _, err := io.WriteString(conn, "set a 1\r\nget a\r\nclient info\r\nquit\r\n"); err != nil {
 		t.Fatal(err)
 	}

@@ -12,32 +12,19 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	dto "github.com/prometheus/client_model/go"
 
+	"codis/internal/metricstest"
 	"codis/router/internal/stats"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
 
 // gatherMetrics returns a registry's metrics by name and label values. It retries scrapes that time out.
-func gatherMetrics(tb testing.TB, g prometheus.Gatherer) map[string]*dto.Metric {
+func gatherMetrics(tb testing.TB, g prometheus.Gatherer) (metrics map[string]*dto.Metric) {
 	tb.Helper()
-	var families []*dto.MetricFamily
 	resptest.WaitFor(tb, "metrics", func() bool {
-		var err error
-		if families, err = g.Gather(); err != nil {
-			tb.Fatal(err)
-		}
-		return len(families) > 0
+		metrics = metricstest.Gather(tb, g)
+		return len(metrics) > 0
 	})
-	metrics := make(map[string]*dto.Metric)
-	for _, family := range families {
-		for _, m := range family.Metric {
-			name := family.GetName()
-			for _, label := range m.Label {
-				name += " " + label.GetValue()
-			}
-			metrics[name] = m
-		}
-	}
 	return metrics
 }
 

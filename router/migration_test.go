@@ -51,9 +51,7 @@ func TestL3HoldWaitsForRequestsInFlight(t *testing.T) {
 	m.hold()
 	m.wantUnacked("a request is in flight")
 	m.servers[0].Continue(t)
-	if got := w.read(); got != ":1\r\n" {
-		t.Fatalf("got %q", got)
-	}
+	w.wantNext(":1\r\n")
 	m.waitAcked()
 }
 
@@ -98,15 +96,11 @@ func TestL5HoldDeadline(t *testing.T) {
 	start := time.Now()
 	m.hold()
 	w.send("SET " + key + " 1\r\nPING\r\n")
-	if got := w.read(); !strings.HasPrefix(got, "-TRYAGAIN slot 3 ") {
-		t.Fatalf("got %q", got)
-	}
+	w.wantNextPrefix("-TRYAGAIN slot 3 ")
 	if waited := time.Since(start); waited < 100*time.Millisecond {
 		t.Errorf("only %v later", waited)
 	}
-	if got := w.read(); got != "+PONG\r\n" {
-		t.Fatalf("got %q", got)
-	}
+	w.wantNext("+PONG\r\n")
 	m.apply(topology.SlotsRelease{Job: m.job, Epoch: m.epoch})
 	w.wantReply("$-1\r\n", "GET", key)
 }
@@ -125,14 +119,10 @@ func TestL5HoldQueueIsBounded(t *testing.T) {
 		waiting = append(waiting, w)
 	}
 	late := dialWire(t, m.r)
-	if got := late.do("GET", key); !strings.HasPrefix(got, "-TRYAGAIN ") {
-		t.Fatalf("got %q", got)
-	}
+	late.wantPrefix("-TRYAGAIN ", "GET", key)
 	m.apply(topology.SlotsRelease{Job: m.job, Epoch: m.epoch})
 	for _, w := range waiting {
-		if got := w.read(); got != "$-1\r\n" {
-			t.Fatalf("got %q", got)
-		}
+		w.wantNext("$-1\r\n")
 	}
 }
 
@@ -214,9 +204,7 @@ func TestL4NewConnectionsNeedTheLease(t *testing.T) {
 	waitInflight(t, r, 1)
 	until.Store(1)
 	server.Continue(t)
-	if got := w.read(); got != leaseLostText {
-		t.Errorf("got %q, want %q", got, leaseLostText)
-	}
+	w.wantNext(leaseLostText)
 	until.Store(1 << 60)
 	if got := dialWire(t, r).do("EXISTS", "k"); got != ":0\r\n" {
 		t.Errorf("the request was sent without a lease: EXISTS answers %q", got)
@@ -254,7 +242,7 @@ func TestOnlyServedKeysCount(t *testing.T) {
 	w := dialWire(t, m.r)
 	for _, key := range append(m.keys(20, "k"), keysOf(m.r, 1, 5, "stay")...) {
 		w.wantReply("+OK\r\n", "SET", key, "1")
-		m.at(1, "SET", key, "copy")
+		m.servers[1].Do(t, "SET", key, "copy")
 	}
 	check := func(when string) {
 		t.Helper()
@@ -280,9 +268,7 @@ func TestOnlyServedKeysCount(t *testing.T) {
 	check("copying")
 	reserved := string(fence.AppendFenceKey(nil, 3))
 	for _, args := range [][]string{{"GET", reserved}, {"MGET", "a", reserved}} {
-		if got := w.do(args...); !strings.HasPrefix(got, "-ERR keys that begin with ") {
-			t.Errorf("%q: got %q", args, got)
-		}
+		w.wantPrefix("-ERR keys that begin with ", args...)
 	}
 	m.apply(topology.SlotsCut{Job: m.job, Epoch: m.epoch})
 	check("paused")

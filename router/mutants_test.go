@@ -232,7 +232,7 @@ func promotionScenario(t *testing.T, x *mutant) (wrong string) {
 	n.waitAcked()
 	n.done()
 	w.do("SET", key, "new")
-	if got := n.direct(n.replica, "GET", key); got != "new" {
+	if got := n.replica.Do(t, "GET", key); got != "new" {
 		return fmt.Sprintf("the new master has %q", got)
 	}
 	return ""
@@ -367,7 +367,7 @@ func newMasterScenario(t *testing.T, x *mutant) (wrong string) {
 	n.waitAcked()
 	n.waitCaughtUp()
 	n.done()
-	n.direct(n.replica, "SET", key, "new")
+	n.replica.Do(t, "SET", key, "new")
 	untilCached(t, n.r, w, "GET", key) // the cache serves nothing until the new master tracks the key
 	if got := w.do("GET", key); got != bulk("new") {
 		return fmt.Sprintf("got %q, the new master has another value", got)

@@ -182,13 +182,6 @@ func TestBackgroundCommandKeepsOrder(t *testing.T) {
 	}
 }
 
-func (w *wire) wantNext(want string) {
-	w.tb.Helper()
-	if got := w.read(); got != want {
-		w.tb.Fatalf("got %q, want %q", got, want)
-	}
-}
-
 // TestClientReply checks CLIENT REPLY with forwarded, split, background and local commands. Muted commands must still run.
 func TestClientReply(t *testing.T) {
 	t.Parallel()
@@ -434,8 +427,6 @@ func TestBackgroundWorkWaitsForItsTurn(t *testing.T) {
 	up.Store(true)
 	server.Continue(t)
 	for _, want := range []string{":2\r\n", ":3\r\n", "+true\r\n", "+PONG\r\n"} {
-		if got := w.read(); got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
+		w.wantNext(want)
 	}
 }

@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"testing"
-	"time"
 
 	"codis/raftstore/topology"
 	"codis/router/resp"
@@ -18,32 +16,18 @@ import (
 type promoter struct {
 	*live
 	master, replica, other *resptest.Server
-	acked                  atomic.Uint64
 }
 
 func newPromoter(tb testing.TB, cfg Config, settings ...string) *promoter {
 	tb.Helper()
-	n := &promoter{live: &live{tb: tb}, master: resptest.StartRedis(tb, "--repl-diskless-sync-delay", "0"), other: resptest.StartRedis(tb)}
+	n := &promoter{master: resptest.StartRedis(tb), other: resptest.StartRedis(tb)}
 	n.replica = resptest.StartRedis(tb, "--replicaof", "127.0.0.1", strconv.Itoa(n.master.Port))
-	n.waitSynced(n.replica)
+	n.replica.WaitLinked(tb)
 	s := withSettings(tb, newState(tb, n.master.Addr, n.other.Addr), settings...)
 	s = apply(tb, s, topology.ServerAttach{Group: 1, Server: topology.Server{Addr: n.replica.Addr, Version: "7.0.15"}})
-	cfg.Acked = n.acked.Store
-	n.r, n.state = newRouter(tb, cfg, s), s
+	n.live = startLive(tb, cfg, s)
 	waitInflight(tb, n.r, 0) // wait for the startup cleanup of old connections
 	return n
-}
-
-func (n *promoter) waitSynced(replica *resptest.Server) {
-	n.tb.Helper()
-	resptest.WaitFor(n.tb, "the replica is in sync", func() bool {
-		return resp.ParseInfo(n.direct(replica, "INFO", "replication"))["master_link_status"] == "up"
-	})
-}
-
-func (n *promoter) apply(body topology.Body) {
-	n.tb.Helper()
-	n.use(apply(n.tb, n.state, body))
 }
 
 // begin starts a promotion of group 1.
@@ -57,43 +41,16 @@ func (n *promoter) epoch() uint64 { return n.state.Groups[1].Promotion.Epoch }
 // done promotes the replica and completes the promotion.
 func (n *promoter) done() {
 	n.tb.Helper()
-	n.direct(n.replica, "REPLICAOF", "NO", "ONE")
+	n.replica.Do(n.tb, "REPLICAOF", "NO", "ONE")
 	n.apply(topology.PromotionDone{Group: 1, Epoch: n.epoch(), Server: topology.Server{Addr: n.replica.Addr, Version: "7.0.15"}})
-}
-
-// direct runs a command directly on a server.
-func (n *promoter) direct(server *resptest.Server, args ...string) string {
-	n.tb.Helper()
-	client := server.Client(n.tb)
-	defer client.Close()
-	reply, err := client.Do(context.Background(), args...)
-	if err != nil {
-		n.tb.Fatalf("%v at %s: %v", args, server.Addr, err)
-	}
-	return reply.Text()
-}
-
-// waitAcked waits until the node has acknowledged the current table.
-func (n *promoter) waitAcked() {
-	n.tb.Helper()
-	resptest.WaitFor(n.tb, "acknowledgement", func() bool { return n.acked.Load() >= n.state.Epoch })
-}
-
-// wantNotAcked fails if the current table is acknowledged within 100 ms.
-func (n *promoter) wantNotAcked(why string) {
-	n.tb.Helper()
-	time.Sleep(100 * time.Millisecond) // allow time for an incorrect acknowledgement
-	if got := n.acked.Load(); got >= n.state.Epoch {
-		n.tb.Fatalf("acknowledged %d though %s", got, why)
-	}
 }
 
 // waitCaughtUp waits until the replica has reached the master's offset.
 func (n *promoter) waitCaughtUp() {
 	n.tb.Helper()
-	want := resp.ParseInfo(n.direct(n.master, "INFO", "replication"))["master_repl_offset"]
+	want := resp.ParseInfo(n.master.Do(n.tb, "INFO", "replication"))["master_repl_offset"]
 	resptest.WaitFor(n.tb, "the replica has everything", func() bool {
-		at, _ := strconv.Atoi(resp.ParseInfo(n.direct(n.replica, "INFO", "replication"))["slave_repl_offset"])
+		at, _ := strconv.Atoi(resp.ParseInfo(n.replica.Do(n.tb, "INFO", "replication"))["slave_repl_offset"])
 		all, _ := strconv.Atoi(want)
 		return at >= all
 	})
@@ -102,7 +59,7 @@ func (n *promoter) waitCaughtUp() {
 // connected returns the number of this router's data connections to a server.
 func (n *promoter) connected(server *resptest.Server) int {
 	n.tb.Helper()
-	return strings.Count(n.direct(server, "CLIENT", "LIST"), "name="+n.r.connName())
+	return strings.Count(server.Do(n.tb, "CLIENT", "LIST"), "name="+n.r.connName())
 }
 
 // TestF3PromotionPausesGroup checks that every request that needs the group waits and is then served by the new master, while other
@@ -115,7 +72,7 @@ func TestF3PromotionPausesGroup(t *testing.T) {
 	w := dialWire(t, n.r)
 	w.wantReply("+OK\r\n", "SET", key, "0")
 	w.wantReply("+OK\r\n", "SET", other, "0")
-	resptest.WaitFor(t, "the write is on the replica", func() bool { return n.direct(n.replica, "GET", key) == "0" })
+	resptest.WaitFor(t, "the write is on the replica", func() bool { return n.replica.Do(t, "GET", key) == "0" })
 	n.begin(topology.PromotionSwitchover)
 	n.waitAcked()
 	held := []struct {
@@ -148,12 +105,8 @@ func TestF3PromotionPausesGroup(t *testing.T) {
 		}
 	}
 	w.wantReply("+OK\r\n", "SET", key, "new")
-	if got := n.direct(n.replica, "GET", key); got != "new" {
-		t.Errorf("the new master has %q", got)
-	}
-	if got := n.direct(n.master, "GET", key); got != "0" {
-		t.Errorf("the old master has %q", got)
-	}
+	n.replica.Want(t, "new", "GET", key)
+	n.master.Want(t, "0", "GET", key)
 }
 
 // TestF3SwitchoverDrains checks that a switchover waits for the requests in flight on the old master.
@@ -167,7 +120,7 @@ func TestF3SwitchoverDrains(t *testing.T) {
 	w.send("INCR " + key + "\r\nGET " + key + "\r\n")
 	waitInflight(t, n.r, 2)
 	n.begin(topology.PromotionSwitchover)
-	n.wantNotAcked("requests are in flight")
+	n.wantUnacked("requests are in flight")
 	n.master.Continue(t)
 	w.wantNext(":1\r\n")
 	w.wantNext("$1\r\n1\r\n")
@@ -185,14 +138,12 @@ func TestF3FailoverAbandonsTheOldMaster(t *testing.T) {
 		c.wantReply("+OK\r\n", "SET", keys[0], "0")
 	}
 	resptest.WaitFor(t, "the writes are on the replica", func() bool {
-		return resp.ParseInfo(n.direct(n.master, "INFO", "replication"))["master_repl_offset"] ==
-			resp.ParseInfo(n.direct(n.replica, "INFO", "replication"))["slave_repl_offset"]
+		return resp.ParseInfo(n.master.Do(t, "INFO", "replication"))["master_repl_offset"] ==
+			resp.ParseInfo(n.replica.Do(t, "INFO", "replication"))["slave_repl_offset"]
 	})
 	n.master.Pause(t)
 	n.set("backend-timeout", "300ms")
-	if got := late.do("INCR", keys[0]); !strings.Contains(got, "outcome unknown") {
-		t.Fatalf("got %q", got)
-	}
+	late.wantPart("outcome unknown", "INCR", keys[0])
 	resptest.WaitFor(t, "the unsettled connection counts", func() bool { return inflightOf(n.r) == 1 })
 	n.set("backend-timeout", "1h")
 	for _, c := range []*wire{late, w} {
@@ -202,9 +153,7 @@ func TestF3FailoverAbandonsTheOldMaster(t *testing.T) {
 	n.begin(topology.PromotionFailover)
 	for c, want := range map[*wire]error{late: errBackendAbandoned, w: errBackendReplaced} {
 		for range 2 {
-			if got := c.read(); !strings.Contains(got, want.Error()) {
-				t.Fatalf("got %q, want %q", got, want)
-			}
+			c.wantNextPart(want.Error())
 		}
 	}
 	n.waitAcked()
@@ -245,15 +194,13 @@ func TestF3CanceledFailoverCountsRequestsAgain(t *testing.T) {
 	w.send("INCR " + key + "\r\n")
 	waitInflight(t, n.r, 1)
 	n.begin(topology.PromotionFailover)
-	if got := w.read(); !strings.Contains(got, "outcome unknown") {
-		t.Fatalf("got %q", got)
-	}
+	w.wantNextPart("outcome unknown")
 	n.waitAcked()
 	n.apply(topology.PromotionAbandon{Group: 1, Epoch: n.epoch(), Reason: "test"})
 	moves := []topology.SlotMove{{Start: 0, End: 9, From: 1, To: 2}}
 	n.apply(topology.JobCreate{Kind: topology.JobMigrate, Moves: moves})
 	n.pauseSlots(moves)
-	n.wantNotAcked("the master may still run the request")
+	n.wantUnacked("the master may still run the request")
 	n.master.Continue(t)
 	n.waitAcked()
 }
@@ -269,9 +216,7 @@ func TestL3LatePartHoldsItsOwnSlots(t *testing.T) {
 	n.set("backend-timeout", "300ms")
 	w.send("MSET " + key + " 1 " + other + " 1\r\nDEL " + other + " " + key + "\r\n")
 	for range 2 {
-		if got := w.read(); !strings.Contains(got, "outcome unknown") {
-			t.Fatalf("got %q", got)
-		}
+		w.wantNextPart("outcome unknown")
 	}
 	n.begin(topology.PromotionSwitchover)
 	n.waitAcked()
@@ -280,7 +225,7 @@ func TestL3LatePartHoldsItsOwnSlots(t *testing.T) {
 	moves := []topology.SlotMove{{Start: slot, End: slot, From: 2, To: 1}}
 	n.apply(topology.JobCreate{Kind: topology.JobMigrate, Moves: moves})
 	n.pauseSlots(moves)
-	n.wantNotAcked("the server may still run its part")
+	n.wantUnacked("the server may still run its part")
 	n.other.Continue(t)
 	n.waitAcked()
 }
@@ -296,9 +241,7 @@ func TestF3ReplacedUnderItsAddress(t *testing.T) {
 	w.send("INCR " + key + "\r\n")
 	waitInflight(t, n.r, 1)
 	n.apply(topology.PromotionBegin{Group: 1, Kind: topology.PromotionReplace, From: n.master.Addr, To: n.master.Addr, Reason: "test"})
-	if got := w.read(); !strings.Contains(got, "outcome unknown") {
-		t.Fatalf("got %q", got)
-	}
+	w.wantNextPart("outcome unknown")
 	w.send("INCR " + key + "\r\n")
 	w.wantNoReply()
 	n.waitAcked()
@@ -316,8 +259,8 @@ func (n *promoter) swapRoles() {
 	n.waitAcked()
 	n.waitCaughtUp()
 	n.done()
-	n.direct(n.master, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port))
-	n.waitSynced(n.master)
+	n.master.Do(n.tb, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port))
+	n.master.WaitLinked(n.tb)
 	n.master, n.replica = n.replica, n.master
 }
 
@@ -328,7 +271,7 @@ func (n *promoter) disturb(rounds int, load func()) {
 		load()
 		n.swapRoles()
 		load()
-		n.direct(n.other, "CLIENT", "KILL", "TYPE", "normal")
+		n.other.Do(n.tb, "CLIENT", "KILL", "TYPE", "normal")
 		load()
 		moveSlots(n.live, []*resptest.Server{n.master, n.other}, topology.SlotMove{Start: 0, End: 511, From: 1 + round%2, To: 2 - round%2}, n.waitAcked)
 	}

@@ -138,7 +138,7 @@ func TestOnlyAffectedSubscribersAreClosed(t *testing.T) {
 		return w
 	}
 	cut, stays, wild := subscribe("SUBSCRIBE", one), subscribe("SUBSCRIBE", two), subscribe("PSUBSCRIBE", two+"*")
-	n.direct(n.master, "CLIENT", "KILL", "TYPE", "pubsub")
+	n.master.Do(t, "CLIENT", "KILL", "TYPE", "pubsub")
 	cut.wantClosed()
 	wild.wantClosed()
 	cut = subscribe("SUBSCRIBE", one)
@@ -180,13 +180,13 @@ func TestSwitchoverLosesNoMessage(t *testing.T) {
 	n.begin(topology.PromotionSwitchover)
 	n.waitAcked()
 	offset := func(s *resptest.Server, field string) string {
-		return resp.ParseInfo(n.direct(s, "INFO", "replication"))[field]
+		return resp.ParseInfo(s.Do(t, "INFO", "replication"))[field]
 	}
 	resptest.WaitFor(t, "the same offsets", func() bool {
 		return offset(n.master, "master_repl_offset") == offset(n.replica, "slave_repl_offset")
 	})
-	n.direct(n.replica, "REPLICAOF", "NO", "ONE")
-	n.direct(n.master, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port)) // as a replica, the old master delivers every message again
+	n.replica.Do(t, "REPLICAOF", "NO", "ONE")
+	n.master.Do(t, "REPLICAOF", "127.0.0.1", fmt.Sprint(n.replica.Port)) // as a replica, the old master delivers every message again
 	n.apply(topology.PromotionDone{Group: 1, Epoch: n.epoch(), Server: topology.Server{Addr: n.replica.Addr, Version: "7.0.15"}})
 	<-published
 	for _, w := range subscribers {
@@ -208,10 +208,10 @@ func TestEventsComeFromTheOwner(t *testing.T) {
 	event := "*3\r\n" + bulk("message") + bulk("__keyevent@0__:del") + bulk(key)
 	change := func(server int, want string) {
 		t.Helper()
-		m.at(server, "SET", key, "v")
-		m.at(server, "DEL", key)
-		m.at(server, "SET", "\x00codis:x", "v")
-		m.at(server, "DEL", "\x00codis:x")
+		m.servers[server].Do(t, "SET", key, "v")
+		m.servers[server].Do(t, "DEL", key)
+		m.servers[server].Do(t, "SET", "\x00codis:x", "v")
+		m.servers[server].Do(t, "DEL", "\x00codis:x")
 		if want != "" {
 			by.wantNext(want)
 			for _, what := range []string{"set", "del"} {
@@ -225,7 +225,7 @@ func TestEventsComeFromTheOwner(t *testing.T) {
 	change(1, "")
 	m.hold()
 	change(1, "") // the migration's copies
-	m.at(1, "PUBLISH", fence.OwnerChannel, fence.OwnerMark(m.epoch))
+	m.servers[1].Do(t, "PUBLISH", fence.OwnerChannel, fence.OwnerMark(m.epoch))
 	change(1, event)
 	m.apply(topology.SlotsSwitch{Job: m.job, Epoch: m.epoch})
 	change(0, "") // the source deletes the migrated keys
@@ -293,8 +293,6 @@ func TestPublishToFailedMasterReturnsZero(t *testing.T) {
 	waitInflight(t, r, int32(len(want)))
 	servers[0].Kill()
 	for w, reply := range want {
-		if got := w.read(); !strings.HasPrefix(got, reply) {
-			t.Errorf("got %q, want %q", got, reply)
-		}
+		w.wantNextPrefix(reply)
 	}
 }

@@ -64,9 +64,7 @@ func startNamed(tb testing.TB, names ...string) []*resptest.Server {
 	var servers []*resptest.Server
 	for _, name := range names {
 		s := resptest.StartRedis(tb)
-		if _, err := s.Client(tb).Do(tb.Context(), "MSET", "who", name, "{who}2", name); err != nil {
-			tb.Fatal(err)
-		}
+		s.Do(tb, "MSET", "who", name, "{who}2", name)
 		servers = append(servers, s)
 	}
 	return servers
@@ -188,10 +186,7 @@ func TestWritesGoToTheMaster(t *testing.T) {
 		}
 	}
 	w.do("GET", "who") // the only request that goes to the replica
-	info, err := servers[1].Client(t).Do(t.Context(), "INFO", "commandstats")
-	if err != nil {
-		t.Fatal(err)
-	}
+	info := resptest.Do(t, servers[1].Client(t), "INFO", "commandstats")
 	for name, stats := range resp.ParseInfo(info.Text()) {
 		name, ok := strings.CutPrefix(name, "cmdstat_")
 		if !ok || name == "mset" { // sent by startNamed
@@ -214,9 +209,7 @@ func TestOneServerForOneCommand(t *testing.T) {
 	for i, s := range servers {
 		c := s.Client(t)
 		for k := range 20 {
-			if _, err := c.Do(t.Context(), "SET", fmt.Sprint("key", k), strconv.Itoa(i)); err != nil {
-				t.Fatal(err)
-			}
+			resptest.Do(t, c, "SET", fmt.Sprint("key", k), strconv.Itoa(i))
 		}
 	}
 	args := []string{"MGET"}

@@ -1,7 +1,6 @@
 package router
 
 import (
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -15,8 +14,7 @@ import (
 func newRecorded(tb testing.TB, cfg Config, settings ...string) (*live, *resptest.Server) {
 	tb.Helper()
 	server := resptest.StartRedis(tb)
-	v := &live{tb: tb, state: withSettings(tb, newState(tb, server.Addr), settings...)}
-	v.r = newRouter(tb, cfg, v.state)
+	v := startLive(tb, cfg, withSettings(tb, newState(tb, server.Addr), settings...))
 	v.record(server)
 	return v, server
 }
@@ -24,12 +22,8 @@ func newRecorded(tb testing.TB, cfg Config, settings ...string) (*live, *resptes
 // record stores a server's run ID in the table, as the leader does after verifying it.
 func (v *live) record(server *resptest.Server) {
 	v.tb.Helper()
-	reply, err := server.Client(v.tb).Do(v.tb.Context(), "INFO", "server")
-	if err != nil {
-		v.tb.Fatal(err)
-	}
-	runID := resp.ParseInfo(reply.Text())["run_id"]
-	v.use(apply(v.tb, v.state, topology.ServerUpdate{Group: 1, Server: topology.Server{Addr: server.Addr, Version: "7.0.15", RunID: runID}}))
+	runID := resp.ParseInfo(server.Do(v.tb, "INFO", "server"))["run_id"]
+	v.apply(topology.ServerUpdate{Group: 1, Server: topology.Server{Addr: server.Addr, Version: "7.0.15", RunID: runID}})
 }
 
 // restartAndWait restarts the server, waits until a new connection is held back by the unknown run ID, and sends a request.
@@ -82,14 +76,10 @@ func TestF4UnrecordedMasterIsRefused(t *testing.T) {
 	w.wantReply("+OK\r\n", "SET", "k", "1")
 	restartAndWait(t, v, server, w, "SET k 2\r\n")
 	v.set("hold-deadline", "50ms")
-	if got := w.read(); !strings.Contains(got, errBackendUnrecorded.Error()) {
-		t.Fatalf("got %q", got)
-	}
+	w.wantNextPart(errBackendUnrecorded.Error())
 	v.set("hold-deadline", "1m") // later requests must not wait again
 	for range 20 {
-		if got := w.do("SET", "k", "2"); !strings.Contains(got, errBackendUnrecorded.Error()) {
-			t.Fatalf("got %q", got)
-		}
+		w.wantPart(errBackendUnrecorded.Error(), "SET", "k", "2")
 	}
 	reply, err := server.Client(t).Do(t.Context(), "DBSIZE")
 	if err != nil || reply.Int != 0 {

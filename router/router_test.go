@@ -197,6 +197,38 @@ func (w *wire) wantReply(want string, args ...string) {
 	}
 }
 
+// wantNext fails unless the next reply is want.
+func (w *wire) wantNext(want string) {
+	w.tb.Helper()
+	if got := w.read(); got != want {
+		w.tb.Fatalf("got %.1000q, want %.1000q", got, want)
+	}
+}
+
+// wantNextPart fails unless the next reply contains part.
+func (w *wire) wantNextPart(part string) {
+	w.tb.Helper()
+	if got := w.read(); !strings.Contains(got, part) {
+		w.tb.Fatalf("got %.1000q, want %q in it", got, part)
+	}
+}
+
+// wantNextPrefix fails unless the next reply starts with prefix.
+func (w *wire) wantNextPrefix(prefix string) {
+	w.tb.Helper()
+	if got := w.read(); !strings.HasPrefix(got, prefix) {
+		w.tb.Fatalf("got %.1000q, want the prefix %q", got, prefix)
+	}
+}
+
+// wantPrefix fails unless the command's reply starts with prefix.
+func (w *wire) wantPrefix(prefix string, args ...string) {
+	w.tb.Helper()
+	if got := w.do(args...); !strings.HasPrefix(got, prefix) {
+		w.tb.Fatalf("%q: got %q, want the prefix %q", args, got, prefix)
+	}
+}
+
 // wantClosed fails unless the peer closes the connection.
 func (w *wire) wantClosed() {
 	w.tb.Helper()

@@ -86,9 +86,7 @@ func TestRulesChangeUnderClients(t *testing.T) {
 	caching.wantPart("_", "GET q:c")
 	next := func(w *wire, part string) {
 		t.Helper()
-		if got := w.read(); !strings.Contains(got, part) {
-			t.Fatalf("got %q, want %q in it", got, part)
-		}
+		w.wantNextPart(part)
 	}
 
 	setRules(r, jobsRule)

@@ -42,7 +42,7 @@ func TestL4QueuedRequestIsDroppedAfterLeaseLapse(t *testing.T) {
 	if got := w.read(); !strings.HasPrefix(got, "-") {
 		t.Errorf("got %q for a write at the old group", got)
 	}
-	if got := m.at(0, "GET", key); got != "" {
+	if got := m.servers[0].Do(t, "GET", key); got != "" {
 		t.Errorf("the old group was written after the slot had left: %q", got)
 	}
 }
@@ -63,9 +63,7 @@ func TestL3PauseWaitsForFlush(t *testing.T) {
 				m.hold()
 				m.wantUnacked("a " + name + " is in flight")
 				m.servers[at].Continue(t)
-				if got := w.read(); got != "+OK\r\n" {
-					t.Errorf("got %q", got)
-				}
+				w.wantNext("+OK\r\n")
 				m.waitAcked()
 			})
 		}
@@ -148,9 +146,7 @@ func TestL3TimedOutReadsDoNotDelayPause(t *testing.T) {
 	m.apply(topology.SettingSet{Name: "backend-timeout", Value: "150ms"})
 	w.send("GET " + key + "\r\nMGET " + key + " " + key + "2\r\n")
 	for range 2 {
-		if got := w.read(); !strings.Contains(got, "outcome unknown") {
-			t.Fatalf("got %q", got)
-		}
+		w.wantNextPart("outcome unknown")
 	}
 	m.hold()
 	m.waitAcked()
@@ -171,9 +167,7 @@ func TestL3TimedOutFlushDelaysOnlyItsServer(t *testing.T) {
 			waitInflight(t, m.r, 0)
 			servers[hung-1].Pause(t)
 			m.apply(topology.SettingSet{Name: "backend-timeout", Value: "150ms"})
-			if got := w.do("FLUSHALL"); !strings.Contains(got, "outcome unknown") {
-				t.Fatalf("got %q", got)
-			}
+			w.wantPart("outcome unknown", "FLUSHALL")
 			m.hold()
 			if hung == 3 {
 				m.waitAcked()

@@ -7,6 +7,7 @@ import (
 
 	"codis/raftstore/topology"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 )
 
 // scanWhole returns all elements of a key, and calls between after each page.
@@ -15,10 +16,7 @@ func scanWhole(tb testing.TB, c *resp.Client, command, key string, between func(
 	seen := make(map[string]bool)
 	cursor := "0"
 	for calls := 1; ; calls++ {
-		reply, err := c.Do(tb.Context(), command, key, cursor, "COUNT", "100")
-		if err != nil {
-			tb.Fatal(err)
-		}
+		reply := resptest.Do(tb, c, command, key, cursor, "COUNT", "100")
 		for _, e := range reply.Array[1].Array {
 			seen[e.Text()] = true
 		}
@@ -97,7 +95,7 @@ func TestUnconfirmedPopReturnsElement(t *testing.T) {
 	key := keysOf(n.r, 1, 1, "k")[0]
 	list, set, sorted, text := "l{"+key+"}", "s{"+key+"}", "z{"+key+"}", "t{"+key+"}"
 	for _, fill := range [][]string{{"RPUSH", list, "a", "b"}, {"SADD", set, "a"}, {"ZADD", sorted, "1", "a"}, {"SET", text, "a"}} {
-		n.direct(n.master, fill...)
+		n.master.Do(t, fill...)
 	}
 	n.replica.Pause(t)
 	w := dialWire(t, n.r)

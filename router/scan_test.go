@@ -25,10 +25,7 @@ func moveSlots(v *live, servers []*resptest.Server, move topology.SlotMove, step
 	from, to := servers[move.From-1], servers[move.To-1]
 	withKeys := func(at *resptest.Server, args ...string) {
 		v.tb.Helper()
-		all, err := at.Client(v.tb).Do(v.tb.Context(), "KEYS", "*")
-		if err != nil {
-			v.tb.Fatal(err)
-		}
+		all := resptest.Do(v.tb, at.Client(v.tb), "KEYS", "*")
 		keys := slices.DeleteFunc(all.Strings(), func(key string) bool {
 			slot := topology.SlotOf([]byte(key))
 			return slot < move.Start || slot > move.End

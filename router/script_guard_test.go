@@ -52,10 +52,7 @@ func TestScriptsObeyUserAndSettings(t *testing.T) {
 		w.wantPart("kept", "GET k") // on the same server connection
 	}
 
-	users, err := servers[0].Client(t).Do(t.Context(), "ACL", "USERS")
-	if err != nil {
-		t.Fatal(err)
-	}
+	users := resptest.Do(t, servers[0].Client(t), "ACL", "USERS")
 	for _, user := range users.Array {
 		if strings.HasPrefix(user.Text(), acl.ScriptUserPrefix) {
 			servers[0].Do(t, "ACL", "DELUSER", user.Text())

@@ -40,9 +40,9 @@ func TestScriptsSurviveAFailover(t *testing.T) {
 	n.master.Kill()
 	n.begin(topology.PromotionFailover)
 	n.waitAcked()
-	n.direct(n.replica, "SCRIPT", "FLUSH") // as if it had been attached later
+	n.replica.Do(t, "SCRIPT", "FLUSH") // as if it had been attached later
 	n.done()
-	n.direct(n.replica, "CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
+	n.replica.Do(t, "CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
 	n.r.scripts.AddLoaded([]byte("return 0")) // bump the cache version, so that every server needs a preload
 	run(mine)
 	n.other.Kill()
@@ -128,16 +128,12 @@ func TestScriptKillReachesAnyServer(t *testing.T) {
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
 	for _, s := range servers {
-		if _, err := s.Client(t).Do(t.Context(), "CONFIG", "SET", "busy-reply-threshold", "1"); err != nil {
-			t.Fatal(err)
-		}
+		s.Do(t, "CONFIG", "SET", "busy-reply-threshold", "1")
 	}
 	w, killer := dialWire(t, r), dialWire(t, r)
 	killer.wantReply("-NOTBUSY No scripts in execution right now.\r\n", "SCRIPT", "KILL")
 	killer.wantReply("-NOTBUSY No scripts in execution right now.\r\n", "FUNCTION", "KILL")
 	w.send(string(resp.AppendCommandStrings(nil, "EVAL", "while true do end", "1", keysOf(r, 2, 1, "k")[0])))
 	resptest.WaitFor(t, "the script is killed", func() bool { return killer.do("SCRIPT", "KILL") == "+OK\r\n" })
-	if got := w.read(); !strings.Contains(got, "Script killed by user with SCRIPT KILL") {
-		t.Errorf("got %q", got)
-	}
+	w.wantNextPart("Script killed by user with SCRIPT KILL")
 }

@@ -34,15 +34,6 @@ func fillDatabases(tb testing.TB, w *wire, n int) map[int]int64 {
 	return counts
 }
 
-func parseReply(tb testing.TB, text string) resp.Reply {
-	tb.Helper()
-	r, n, err := resp.ParseReply([]byte(text))
-	if err != nil || n != len(text) {
-		tb.Fatalf("%.200q: %v", text, err)
-	}
-	return r
-}
-
 func TestSlotsHashKey(t *testing.T) {
 	t.Parallel()
 	w := dialWire(t, newRouter(t, Config{}, nil)) // needs no table
@@ -70,7 +61,7 @@ func TestSlotsInfo(t *testing.T) {
 		{[]string{"0", "0"}, 0, 0},
 		{[]string{"511", "2"}, 511, 513},
 	} {
-		reply := parseReply(t, w.do(append([]string{"SLOTSINFO"}, c.args...)...))
+		reply := resptest.Parse(t, w.do(append([]string{"SLOTSINFO"}, c.args...)...))
 		if reply.Err() != nil {
 			t.Errorf("SLOTSINFO %q: %v", c.args, reply.Err())
 			continue
@@ -95,7 +86,7 @@ func TestSlotsInfo(t *testing.T) {
 	}
 	rows := 0
 	for i, addr := range []string{servers[0].Addr, servers[1].Addr} { // the form that Codis 3 proxies accept
-		reply := parseReply(t, w.do("SLOTSINFO", addr))
+		reply := resptest.Parse(t, w.do("SLOTSINFO", addr))
 		rows += len(reply.Array)
 		for _, row := range reply.Array {
 			if slot, n := int(row.Array[0].Int), row.Array[1].Int; slot/512 != i || counts[slot] != n {
@@ -107,7 +98,7 @@ func TestSlotsInfo(t *testing.T) {
 	if rows != len(counts) {
 		t.Errorf("the masters have keys in %d slots, want %d", rows, len(counts))
 	}
-	if all := parseReply(t, w.do("SLOTSMAPPING")); len(all.Array) != 1024 || all.Array[1023].Array[1].Text() != servers[1].Addr {
+	if all := resptest.Parse(t, w.do("SLOTSMAPPING")); len(all.Array) != 1024 || all.Array[1023].Array[1].Text() != servers[1].Addr {
 		t.Errorf("SLOTSMAPPING: %d rows", len(all.Array))
 	}
 	for _, args := range [][]string{{"SLOTSMAPPING", "1024"}, {"SLOTSMAPPING", "x"}, {"SLOTSMAPPING", "1", "2"}} {
@@ -132,7 +123,7 @@ func TestSlotsScan(t *testing.T) {
 			seen := make(map[string]bool)
 			calls := 0
 			for cursor := "0"; ; calls++ {
-				reply := parseReply(t, w.do(append([]string{"SLOTSSCAN", strconv.Itoa(slot), cursor}, more...)...))
+				reply := resptest.Parse(t, w.do(append([]string{"SLOTSSCAN", strconv.Itoa(slot), cursor}, more...)...))
 				if reply.Err() != nil {
 					t.Fatal(reply.Err())
 				}
@@ -159,12 +150,12 @@ func TestSlotsScan(t *testing.T) {
 	}
 	servers[0].Kill()
 	for _, args := range [][]string{{"SLOTSSCAN", "0", "0"}, {"SLOTSINFO"}} {
-		reply := parseReply(t, w.do(args...))
+		reply := resptest.Parse(t, w.do(args...))
 		if reply.Err() == nil || !containsAll(reply.Err().Error(), "ERR "+args[0]+": ", servers[0].Addr) {
 			t.Errorf("%q with the server down: got %v", args, reply.Err())
 		}
 	}
-	if reply := parseReply(t, w.do("SLOTSSCAN", "1023", "0")); reply.Err() != nil {
+	if reply := resptest.Parse(t, w.do("SLOTSSCAN", "1023", "0")); reply.Err() != nil {
 		t.Errorf("the other group: %v", reply.Err())
 	}
 }

@@ -91,9 +91,7 @@ func TestSlowLogRecordsTimeouts(t *testing.T) {
 	w.wantReply("+OK\r\n", "SET", "a", "1")
 	servers[0].Pause(t)
 	setting(t, r, "slowlog-log-slower-than", "10ms", "backend-timeout", "200ms")
-	if got := w.do("GET", "a"); !strings.Contains(got, "timed out waiting for the reply") {
-		t.Errorf("got %q", got)
-	}
+	w.wantPart("timed out waiting for the reply", "GET", "a")
 	if got := w.do("SLOWLOG", "GET"); !strings.Contains(got, "GET\r\n$1\r\na\r\n") || !strings.Contains(got, "@"+servers[0].Addr) {
 		t.Errorf("got %q", got)
 	}

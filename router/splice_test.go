@@ -81,9 +81,7 @@ func TestLargeReplyIsWholeOrAnError(t *testing.T) {
 		}
 	}
 	w.send(request)
-	if got := w.read(); !strings.HasPrefix(got, "-ERR group 1 server "+fake.Addr+": connection lost before the reply") {
-		t.Errorf("got %.100q", got)
-	}
+	w.wantNextPrefix("-ERR group 1 server " + fake.Addr + ": connection lost before the reply")
 }
 
 // TestLargeRepliesSurviveTopologyChanges checks that every reply is intact during migrations, switchovers and connection failures.

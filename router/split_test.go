@@ -174,9 +174,7 @@ func TestSplitWithGroupDown(t *testing.T) {
 		{"GET", two[0]},
 		{"DBSIZE"},
 	} {
-		if got := w.do(args...); !strings.HasPrefix(got, prefix) {
-			t.Errorf("%q: got %q", args, got)
-		}
+		w.wantPrefix(prefix, args...)
 		w.wantReply("*2\r\n$1\r\n1\r\n$1\r\n3\r\n", "MGET", one[0], three[0])
 	}
 	servers[1].Restart(t)
@@ -227,8 +225,6 @@ func TestSplitUnassigned(t *testing.T) {
 
 	fresh := dialWire(t, newRouter(t, Config{}, nil))
 	for _, args := range [][]string{{"GET", "a"}, {"MGET", "a", "b"}, {"DBSIZE"}, {"EVAL", "return 1", "0"}} {
-		if got := fresh.do(args...); !strings.HasPrefix(got, "-CLUSTERDOWN this node has no slot table yet") {
-			t.Errorf("%q: got %q", args, got)
-		}
+		fresh.wantPrefix("-CLUSTERDOWN this node has no slot table yet", args...)
 	}
 }

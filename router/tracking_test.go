@@ -128,7 +128,7 @@ func TestLostTrackingInvalidates(t *testing.T) {
 	keys := keysOf(n.r, 2, 3, "k")
 	w := dialTracking(t, n.r)
 	w.do("GET", keys[0])
-	n.direct(n.other, "CLIENT", "KILL", "TYPE", "normal")
+	n.other.Do(t, "CLIENT", "KILL", "TYPE", "normal")
 	w.wantNext(invalidate())
 	resptest.WaitFor(t, "another connection", func() bool { return w.do("GET", keys[0]) == "_\r\n" })
 	lease.until.Store(0)

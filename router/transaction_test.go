@@ -68,15 +68,11 @@ func TestExecReportsServerRefusal(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})
-	if _, err := servers[0].Client(t).Do(t.Context(), "CONFIG", "SET", "maxmemory", "1"); err != nil {
-		t.Fatal(err)
-	}
+	servers[0].Do(t, "CONFIG", "SET", "maxmemory", "1")
 	w := dialWire(t, r)
 	w.send("MULTI\r\nSET {a} 1\r\nDEL a\r\nEXEC\r\nPING\r\n")
 	for _, want := range []string{"+OK\r\n", "+QUEUED\r\n", "+QUEUED\r\n", "-EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.\r\n", "+PONG\r\n"} {
-		if got := w.read(); got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
+		w.wantNext(want)
 	}
 }
 
@@ -96,9 +92,7 @@ func TestDeniedMultiRunsNothing(t *testing.T) {
 	resptest.Needs(t, 6, 0)
 	t.Parallel()
 	server := resptest.StartRedis(t)
-	if _, err := server.Client(t).Do(t.Context(), "ACL", "SETUSER", "proxy", "on", ">secret", "~*", "&*", "+@all", "-multi"); err != nil {
-		t.Fatal(err)
-	}
+	server.Do(t, "ACL", "SETUSER", "proxy", "on", ">secret", "~*", "&*", "+@all", "-multi")
 	state := withSettings(t, newState(t, server.Addr), "backend-user", "proxy", "backend-password", "secret")
 	w := dialWire(t, newRouter(t, Config{}, state))
 	for range 2 { // before the connection has opened, and after

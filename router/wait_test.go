@@ -44,7 +44,7 @@ func TestWaitDoubtsWritesBeforeFailover(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 1})
 	last := resptest.StartRedis(t, "--replicaof", "127.0.0.1", strconv.Itoa(n.replica.Port))
-	n.waitSynced(last)
+	last.WaitLinked(t)
 	key := keysOf(n.r, 1, 1, "a")[0]
 	w := dialWire(t, n.r)
 	w.wantReply("+OK\r\n", "SET", key, "1")

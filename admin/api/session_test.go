@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -12,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"codis/router/resp/resptest"
 )
 
 const secret = "correct horse"
@@ -222,10 +223,7 @@ func TestLocalProxyNeedsPassword(t *testing.T) {
 func TestHTTP10IsTreatedAsProxied(t *testing.T) {
 	s, _ := newServer(t, newFakeOps(), "")
 	for version, want := range map[string]string{"1.0": "403", "1.1": "200"} {
-		conn, err := net.Dial("tcp", s.Listener.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
+		conn := resptest.Dial(t, "tcp", s.Listener.Addr().String())
 		defer conn.Close()
 		fmt.Fprintf(conn, "POST %s/jobs/1/pause HTTP/%s\r\nHost: %s\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n", Prefix, version, s.Listener.Addr())
 		result, err := io.ReadAll(conn)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"codis/migrate/redis"
+	"codis/router/resp/resptest"
 )
 
 var (
@@ -33,10 +34,7 @@ func TestLinks(t *testing.T) {
 			}
 		}
 	}
-	readme, err := os.ReadFile(filepath.Join(root, "README.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	readme := resptest.ReadFile(t, filepath.Join(root, "README.md"))
 	check("README.md", string(readme))
 	for _, p := range Pages() {
 		check("admin/docs/"+p.Name+".md", p.Text)
@@ -52,10 +50,7 @@ func TestLinks(t *testing.T) {
 // TestClients compares the documented libraries with those of `make clients`, which checks their commands.
 func TestClients(t *testing.T) {
 	t.Parallel()
-	runner, err := os.ReadFile(filepath.Join("..", "..", "testdata", "clients", "run.py"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	runner := resptest.ReadFile(t, filepath.Join("..", "..", "testdata", "clients", "run.py"))
 	names := func(pattern, text string) (all []string) {
 		for _, m := range regexp.MustCompile(pattern).FindAllStringSubmatch(text, -1) {
 			all = append(all, m[1])

@@ -16,15 +16,10 @@ import (
 func newState(t *testing.T, commands ...string) func() *topology.State {
 	t.Helper()
 	addr := resptest.StartRedis(t).Addr
-	client, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: addr})
-	if err != nil {
-		t.Fatal(err)
-	}
+	client := resptest.Connect(t, resp.ClientOptions{Addr: addr})
 	defer client.Close()
 	for _, line := range commands {
-		if _, err := client.Do(t.Context(), strings.Split(line, " ")...); err != nil {
-			t.Fatal(err)
-		}
+		resptest.Do(t, client, strings.Split(line, " ")...)
 	}
 	s := &topology.State{Groups: map[int]topology.Group{1: {ID: 1, Master: addr}}}
 	for slot := range s.Slots {

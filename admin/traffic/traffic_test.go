@@ -3,10 +3,11 @@ package traffic
 import (
 	"errors"
 	"io"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"codis/router/resp/resptest"
 
 	"golang.org/x/text/encoding/unicode"
 )
@@ -28,10 +29,7 @@ var captures = map[string]struct {
 
 func mustRead(t *testing.T, name string) string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("testdata", name))
-	if err != nil {
-		t.Fatal(err)
-	}
+	text := resptest.ReadFile(t, filepath.Join("testdata", name))
 	return string(text)
 }
 

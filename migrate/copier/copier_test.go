@@ -55,9 +55,7 @@ func TestRunSurvivesTargetOutages(t *testing.T) {
 	client := from.Client(t)
 	do := func(args ...string) {
 		t.Helper()
-		if _, err := client.Do(t.Context(), args...); err != nil {
-			t.Fatal(err)
-		}
+		resptest.Do(t, client, args...)
 	}
 	do("SET", "a", "1", "PX", "3600000")
 	do("SELECT", "3")
@@ -82,9 +80,7 @@ func TestRunSurvivesTargetOutages(t *testing.T) {
 	if r, err := target.Do(t.Context(), "PTTL", "a"); err != nil || r.Int < 3000000 || r.Int > 3600000 {
 		t.Errorf("a lives for %d ms, %v", r.Int, err)
 	}
-	if _, err := target.Do(t.Context(), "SELECT", "3"); err != nil {
-		t.Fatal(err)
-	}
+	resptest.Do(t, target, "SELECT", "3")
 	if r, err := target.Do(t.Context(), "GET", "b"); err != nil || r.Text() != "3" {
 		t.Errorf("b is %q, %v", r.Text(), err)
 	}
@@ -177,9 +173,7 @@ func TestRunAwaitsTarget(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	if got := to.Do(t, "GET", "a"); got != "1" {
-		t.Errorf("a is %q", got)
-	}
+	to.Want(t, "1", "GET", "a")
 }
 
 // TestFailedSwitchoverLiftsTheFence also checks that retries against a target that rejects writes are rate-limited.
@@ -227,7 +221,5 @@ func TestCopiesFromATLSSource(t *testing.T) {
 	if _, err := c.Run(t.Context(), now); err != nil {
 		t.Fatal(err)
 	}
-	if got := to.Do(t, "GET", "a"); got != "1" {
-		t.Errorf("a is %q", got)
-	}
+	to.Want(t, "1", "GET", "a")
 }

@@ -154,9 +154,7 @@ func TestAttachChecksDatabases(t *testing.T) {
 func TestAttachWarnsAboutSentinels(t *testing.T) {
 	t.Parallel()
 	s := resptest.StartRedis(t)
-	if _, err := s.Client(t).Do(t.Context(), "SUBSCRIBE", redis.AskSentinels[2]); err != nil {
-		t.Fatal(err)
-	}
+	resptest.Do(t, s.Client(t), "SUBSCRIBE", redis.AskSentinels[2])
 	v, err := CheckAttach(Attach{Candidate: mustInspect(t, redis.Target{Addr: s.Addr})})
 	if text := strings.Join(v.Warnings, "\n"); err != nil || !strings.Contains(text, s.Addr+" is monitored by Sentinels (1)") || !strings.Contains(text, "SENTINEL REMOVE") {
 		t.Errorf("got %q, %v", v.Warnings, err)

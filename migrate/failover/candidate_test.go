@@ -9,6 +9,7 @@ import (
 
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
 )
 
 // TestDurableWriteBlocksFailover checks that no failover starts while only an ineligible replica has a write that
@@ -22,9 +23,7 @@ func TestDurableWriteBlocksFailover(t *testing.T) {
 	two.Pause(t)
 	master := c.first.Client(t)
 	for _, args := range [][]string{{"CLIENT", "KILL", "TYPE", "replica"}, {"SET", "k", "durable"}} {
-		if _, err := master.Do(t.Context(), args...); err != nil {
-			t.Fatal(err)
-		}
+		resptest.Do(t, master, args...)
 	}
 	if r, err := master.Do(t.Context(), "WAIT", "1", "5000"); err != nil || r.Int != 1 {
 		t.Fatal(r.Int, err)
@@ -39,12 +38,8 @@ func TestDurableWriteBlocksFailover(t *testing.T) {
 	if g := c.group(); g.Promoted != 0 {
 		t.Fatalf("%s was promoted", g.Master)
 	}
-	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: one.Addr, Force: true}); err != nil {
-		t.Fatal(err)
-	}
-	if got := one.Do(t, "GET", "k"); got != "durable" {
-		t.Errorf("got %q", got)
-	}
+	c.mustPromote(Promote{Group: 1, Addr: one.Addr, Force: true})
+	one.Want(t, "durable", "GET", "k")
 }
 
 func replica(addr string, offset int64, change ...func(*member)) member {

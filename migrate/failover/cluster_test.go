@@ -220,6 +220,13 @@ func (c *cluster) wait(what string, want func(g topology.Group) bool) topology.G
 	}
 }
 
+func (c *cluster) mustPromote(p Promote) {
+	c.tb.Helper()
+	if _, err := c.control.Promote(c.tb.Context(), p); err != nil {
+		c.tb.Fatal(err)
+	}
+}
+
 // waitAlarm waits for an alarm with the given code.
 func (c *cluster) waitAlarm(code string) Alarm {
 	c.tb.Helper()

@@ -1,14 +1,12 @@
 package failover
 
 import (
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
-	dto "github.com/prometheus/client_model/go"
 
+	"codis/internal/metricstest"
 	"codis/migrate/fence"
 	"codis/migrate/probe"
 	"codis/migrate/probe/probetest"
@@ -19,25 +17,9 @@ import (
 // gathered returns a registry's samples, keyed by metric name and label values.
 func gathered(t *testing.T, registry *prometheus.Registry) map[string]float64 {
 	t.Helper()
-	families, err := registry.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if problems, err := promlint.NewWithMetricFamilies(families).Lint(); err != nil || len(problems) > 0 {
-		t.Errorf("%v, %v", problems, err)
-	}
 	got := map[string]float64{}
-	for _, family := range families {
-		if strings.HasSuffix(family.GetName(), "_total") != (family.GetType() == dto.MetricType_COUNTER) {
-			t.Errorf("%s is a %s", family.GetName(), family.GetType())
-		}
-		for _, m := range family.Metric {
-			name := family.GetName()
-			for _, label := range m.Label {
-				name += " " + label.GetValue()
-			}
-			got[name] = m.GetGauge().GetValue() + m.GetCounter().GetValue()
-		}
+	for name, m := range metricstest.Gather(t, registry) {
+		got[name] = m.GetGauge().GetValue() + m.GetCounter().GetValue()
 	}
 	return got
 }

@@ -71,9 +71,7 @@ func TestFailoverWithoutStaleData(t *testing.T) {
 	c.first.Kill()
 	g := c.wait("the failover", func(g topology.Group) bool { return g.Promoted != 0 && g.Promotion == nil })
 	master := c.servers[g.Master]
-	if got := master.Do(t, "GET", "k"); got != "v" {
-		t.Errorf("the key is %q", got)
-	}
+	master.Want(t, "v", "GET", "k")
 	for _, s := range g.Servers[1:] {
 		c.wait("the setting at "+s.Addr, func(topology.Group) bool {
 			return strings.Contains(c.servers[s.Addr].Setting(t, "replica-serve-stale-data"), "no")

@@ -42,17 +42,13 @@ func TestFailoverOfAKilledMaster(t *testing.T) {
 	if g.Master != ahead.Addr || g.Promoted == 0 || len(g.Forks) != 1 || g.FailoverAt == 0 {
 		t.Fatalf("group %+v", g)
 	}
-	if got := ahead.Do(t, "GET", fence.GroupKey); got != fmt.Sprint(g.Promoted) {
-		t.Errorf("the group's key is %s", got)
-	}
+	ahead.Want(t, fmt.Sprint(g.Promoted), "GET", fence.GroupKey)
 	ahead.Do(t, "SET", "k", "x")
 	c.waitFollows(behind.Addr)
 	c.first.Restart(t)
 	c.waitFollows(c.first.Addr)
 	c.wait("the fork to be measured", func(g topology.Group) bool { return len(g.Forks) == 0 })
-	if got := c.first.Do(t, "GET", "k"); got != "x" {
-		t.Errorf("the old master has %q", got)
-	}
+	c.first.Want(t, "x", "GET", "k")
 	for _, want := range []string{"failover from " + c.first.Addr, "is the master", "without its replication offset"} {
 		if !strings.Contains(c.history(), want) {
 			t.Errorf("%q is not in the history:\n%s", want, c.history())
@@ -201,12 +197,8 @@ func TestSwitchover(t *testing.T) {
 		t.Errorf("a replica has copied everything: %s", stats)
 	}
 	// Switch back.
-	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: c.first.Addr}); err != nil {
-		t.Fatal(err)
-	}
-	if got := c.first.Do(t, "GET", "k"); got != "w" {
-		t.Errorf("the master has %q", got)
-	}
+	c.mustPromote(Promote{Group: 1, Addr: c.first.Addr})
+	c.first.Want(t, "w", "GET", "k")
 	for _, want := range []string{"someone: group 1: switchover", "slots were on hold for"} {
 		if !strings.Contains(c.history(), want) {
 			t.Errorf("%q is not in the history:\n%s", want, c.history())
@@ -320,9 +312,7 @@ func TestReplace(t *testing.T) {
 	}
 	c.first.Restart(t)
 	c.waitFollows(c.first.Addr)
-	if got := c.first.Do(t, "GET", "restored"); got != "1" {
-		t.Errorf("the old master has %q", got)
-	}
+	c.first.Want(t, "1", "GET", "restored")
 }
 
 func TestLoadingReplicaIsNotPromoted(t *testing.T) {
@@ -351,7 +341,7 @@ func TestLoadingReplicaIsNotPromoted(t *testing.T) {
 
 func TestFailoverIsLoggedAsWarning(t *testing.T) {
 	t.Parallel()
-	seen := resptest.NewLog()
+	seen := resptest.NewLog(slog.LevelDebug)
 	c := newCluster(t, clusterSpec{replicas: 1, config: func(c *Config) { c.Logger = slog.New(seen) }})
 	c.first.Kill()
 	c.wait("a failover", func(g topology.Group) bool { return g.Master != c.first.Addr && g.Promotion == nil })
@@ -365,9 +355,7 @@ func TestFailoverIsLoggedAsWarning(t *testing.T) {
 func TestBusyMasterStays(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, settings: []string{"down-after", "500ms"}})
-	if _, err := c.first.Client(t).Do(t.Context(), "EVAL", "local t=redis.call('TIME')[1]+0 while redis.call('TIME')[1]-t<4 do end", "0"); err != nil {
-		t.Fatal(err)
-	}
+	resptest.Do(t, c.first.Client(t), "EVAL", "local t=redis.call('TIME')[1]+0 while redis.call('TIME')[1]-t<4 do end", "0")
 	c.wait("the reason", func(topology.Group) bool {
 		return strings.Contains(c.history(), "was blocked by \"EVAL local")
 	})

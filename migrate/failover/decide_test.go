@@ -77,9 +77,7 @@ func TestGroupKeyIsRestoredAfterFlush(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1})
 	to := c.others()[0]
-	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: to.Addr}); err != nil {
-		t.Fatal(err)
-	}
+	c.mustPromote(Promote{Group: 1, Addr: to.Addr})
 	to.Do(t, "FLUSHALL")
 	want := fmt.Sprint(c.group().Promoted)
 	resptest.WaitFor(t, "the key", func() bool { return to.Do(t, "GET", fence.GroupKey) == want })
@@ -151,9 +149,7 @@ func (c *cluster) migrating() uint64 {
 	client := c.first.Client(c.tb)
 	for db := range 16 {
 		for _, args := range [][]string{{"SELECT", fmt.Sprint(db)}, {"SET", string(fence.AppendFenceKey(nil, epoch)), fmt.Sprint(epoch)}} {
-			if _, err := client.Do(c.tb.Context(), args...); err != nil {
-				c.tb.Fatal(err)
-			}
+			resptest.Do(c.tb, client, args...)
 		}
 	}
 	c.Must(topology.SlotsMigrate{Job: job, Epoch: epoch})
@@ -170,9 +166,7 @@ func TestReplicaWithoutFenceIsNotPromoted(t *testing.T) {
 	replica, epoch := c.others()[0], c.migrating()
 	at := replica.Client(t)
 	for _, args := range [][]string{{"CONFIG", "SET", "replica-read-only", "no"}, {"SELECT", "7"}, {"DEL", string(fence.AppendFenceKey(nil, epoch))}} {
-		if _, err := at.Do(t.Context(), args...); err != nil {
-			t.Fatal(err)
-		}
+		resptest.Do(t, at, args...)
 	}
 	c.first.Kill()
 	c.wake()
@@ -182,9 +176,7 @@ func TestReplicaWithoutFenceIsNotPromoted(t *testing.T) {
 	if g := c.group(); g.Master != c.first.Addr || g.Promotion != nil || strings.Contains(c.history(), "begins") {
 		t.Errorf("group %+v, history:\n%s", g, c.history())
 	}
-	if _, err := at.Do(t.Context(), "SET", string(fence.AppendFenceKey(nil, epoch)), fmt.Sprint(epoch)); err != nil {
-		t.Fatal(err)
-	}
+	resptest.Do(t, at, "SET", string(fence.AppendFenceKey(nil, epoch)), fmt.Sprint(epoch))
 	c.wait("a failover", func(g topology.Group) bool { return g.Master == replica.Addr && g.Promotion == nil })
 }
 
@@ -192,7 +184,7 @@ func TestReplicaWithoutFenceIsNotPromoted(t *testing.T) {
 func TestReplicaInSyncIsNoted(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
-	seen := resptest.NewLog()
+	seen := resptest.NewLog(slog.LevelDebug)
 	c := newCluster(t, clusterSpec{config: func(c *Config) { c.Logger = slog.New(seen) }})
 	fill(t, c.first.Addr, 300)
 	c.first.Do(t, "CONFIG", "SET", "rdbcompression", "no", "rdb-key-save-delay", "10000") // streams for 3 s, starting immediately

@@ -45,9 +45,7 @@ func TestFollow(t *testing.T) {
 		Progress: func(p FollowProgress) { polls = append(polls, p) }}); err != nil {
 		t.Fatal(err)
 	}
-	if got := r.Do(t, "GET", "k"); got != "v" {
-		t.Errorf("got %q from the replica", got)
-	}
+	r.Want(t, "v", "GET", "k")
 	if n := len(polls); n == 0 || !polls[n-1].LinkUp {
 		t.Errorf("got progress %+v, want the last one to say that the link is up", polls)
 	}
@@ -87,15 +85,10 @@ func TestFollow(t *testing.T) {
 // chain makes addr a replica of another replica, and returns its facts once its link is up.
 func chain(t *testing.T, addr, master string) redis.Facts {
 	t.Helper()
-	c, err := redis.Dial(t.Context(), redis.Target{Addr: addr})
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := dialTarget(t, redis.Target{Addr: addr})
 	defer c.Close()
 	host, port, _ := strings.Cut(master, ":")
-	if _, err := c.Do(t.Context(), "REPLICAOF", host, port); err != nil {
-		t.Fatal(err)
-	}
+	resptest.Do(t, c, "REPLICAOF", host, port)
 	var f redis.Facts
 	resptest.WaitFor(t, "the chained link", func() bool {
 		f = mustInspect(t, redis.Target{Addr: addr})
@@ -188,15 +181,10 @@ func TestFollowErrorsNameTheCause(t *testing.T) {
 
 func fill(t *testing.T, addr string, n int) {
 	t.Helper()
-	c, err := redis.Dial(t.Context(), redis.Target{Addr: addr})
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := dialTarget(t, redis.Target{Addr: addr})
 	defer c.Close()
 	script := "for i = 1, tonumber(ARGV[1]) do redis.call('SET', 'fill:' .. i, string.rep('x', 2000)) end"
-	if _, err := c.Do(t.Context(), "EVAL", script, "0", strconv.Itoa(n)); err != nil {
-		t.Fatal(err)
-	}
+	resptest.Do(t, c, "EVAL", script, "0", strconv.Itoa(n))
 }
 
 func TestNoLinkReasons(t *testing.T) {

@@ -61,10 +61,7 @@ func waitRefused(tb testing.TB, s *resptest.Server) {
 	tb.Helper()
 	c := s.Client(tb)
 	resptest.WaitFor(tb, "replicas to be refused", func() bool {
-		list, err := c.Do(tb.Context(), "ACL", "LOG")
-		if err != nil {
-			tb.Fatal(err)
-		}
+		list := resptest.Do(tb, c, "ACL", "LOG")
 		return slices.ContainsFunc(list.Array, func(entry resp.Reply) bool {
 			return slices.ContainsFunc(entry.Array, func(field resp.Reply) bool { return field.Text() == guardUser })
 		})
@@ -101,9 +98,7 @@ func TestGuardProtectsReplicasFromEmptyMaster(t *testing.T) {
 			waitRefused(t, c.first)
 			for _, s := range c.others() {
 				resptest.WaitFor(t, "the end of the link", func() bool { return !linked(t, s) })
-				if got := s.Do(t, "GET", "key7"); got != "v" {
-					t.Errorf("%s has %q", s.Addr, got)
-				}
+				s.Want(t, "v", "GET", "key7")
 			}
 			c.wake()
 			c.wait("a replica to be promoted", func(g topology.Group) bool { return g.Master != c.first.Addr && g.Promotion == nil })
@@ -157,9 +152,7 @@ func TestLateRecoveryPromotesReplica(t *testing.T) {
 	probetest.Wait(t, c.prober, replica.Addr, "a link that is down for long", func(h probe.Health) bool { return h.LinkDownFor >= 3*time.Second })
 	c.wake()
 	c.wait("the replica to be promoted", func(g topology.Group) bool { return g.Master == replica.Addr && g.Promotion == nil })
-	if got := replica.Do(t, "GET", "key7"); got != "v" {
-		t.Errorf("the key is %q", got)
-	}
+	replica.Want(t, "v", "GET", "key7")
 }
 
 // TestGuardMasterWithData checks that replicas reconnect to a master that restarts with its data.
@@ -238,9 +231,7 @@ func TestGuardRewritten(t *testing.T) {
 	c.stop()
 	c.first.RestartWith(t, "--user", guardUser, "on", hashOf(gd.password), "+psync", "+replconf", "+ping")
 	waitRefused(t, c.first)
-	if got := replica.Do(t, "GET", "key7"); got != "v" {
-		t.Errorf("the replica has %q", got)
-	}
+	replica.Want(t, "v", "GET", "key7")
 }
 
 // TestGuardTwoChannels checks that the guard user may use dual-channel replication.
@@ -333,9 +324,7 @@ func TestGuardSwitchover(t *testing.T) {
 	seen := map[string]bool{c.waitGuarded().password: true}
 	for range 3 {
 		to := c.others()[0].Addr
-		if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: to}); err != nil {
-			t.Fatal(err)
-		}
+		c.mustPromote(Promote{Group: 1, Addr: to})
 		for _, s := range c.others() {
 			c.waitFollows(s.Addr)
 		}

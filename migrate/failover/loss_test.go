@@ -91,9 +91,7 @@ func startPair(tb testing.TB, args ...string) (master, replica *resptest.Server,
 		t.Auth.Password = "pw"
 	}
 	at := dialTarget(tb, redis.Target{Addr: replica.Addr, Auth: t.Auth})
-	if _, err := at.Do(tb.Context(), "REPLICAOF", "127.0.0.1", fmt.Sprint(master.Port)); err != nil {
-		tb.Fatal(err)
-	}
+	resptest.Do(tb, at, "REPLICAOF", "127.0.0.1", fmt.Sprint(master.Port))
 	resptest.WaitFor(tb, "a link", func() bool {
 		f, err := redis.Inspect(tb.Context(), redis.Target{Addr: replica.Addr, Auth: t.Auth})
 		return err == nil && f.LinkUp
@@ -118,9 +116,7 @@ func TestLostAtServer(t *testing.T) {
 		_, _, target := startPair(t, args...)
 		c := dialTarget(t, target)
 		do := func(args ...string) {
-			if _, err := c.Do(t.Context(), args...); err != nil {
-				t.Fatal(err)
-			}
+			resptest.Do(t, c, args...)
 		}
 		do("SET", "before", "v")
 		f := mustInspect(t, target)

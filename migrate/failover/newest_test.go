@@ -180,9 +180,7 @@ func TestUnknownOrderOverwritesNothing(t *testing.T) {
 	if a, b := c.first.Do(t, "GET", "key7"), replica.Do(t, "GET", "key7"); a != "v" || b != "newer" {
 		t.Fatalf("the servers have %q and %q", a, b)
 	}
-	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr, Force: true}); err != nil {
-		t.Fatal(err)
-	}
+	c.mustPromote(Promote{Group: 1, Addr: replica.Addr, Force: true})
 	c.waitFollows(c.first.Addr)
 }
 
@@ -233,9 +231,7 @@ func TestRoleNotPersisted(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.wake()
-	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr}); err != nil {
-		t.Fatal(err)
-	}
+	c.mustPromote(Promote{Group: 1, Addr: replica.Addr})
 	c.stop()
 	c.wake()
 	if a := c.waitAlarm("role-not-persisted"); a.Notice || !strings.Contains(a.Text, replica.Addr) {
@@ -274,9 +270,7 @@ func TestWinnerDoesNotCopyALoser(t *testing.T) {
 		return nil, nil
 	}
 	c.wake()
-	if got := c.waitRecovered().Do(t, "GET", "last"); got != "v" {
-		t.Errorf("the last write is %q", got)
-	}
+	c.waitRecovered().Want(t, "v", "GET", "last")
 }
 
 // TestChainedReplicaIsRepointed checks that a replica of a replica, which WAIT does not count, is pointed at the master.
@@ -297,9 +291,7 @@ func TestMissingKeysAreADivergence(t *testing.T) {
 	c.write(20)
 	c.others()[0].Do(t, "DEL", "key7")
 	c.wait("the repair", func(topology.Group) bool { return strings.Contains(c.history(), "fully resynchronized") })
-	if got := c.others()[0].Do(t, "GET", "key7"); got != "v" {
-		t.Errorf("the key is %q", got)
-	}
+	c.others()[0].Want(t, "v", "GET", "key7")
 }
 
 // TestDeletionsAreNoRollback checks that an AOF that recorded deletions is not mistaken for lost data.

@@ -26,10 +26,7 @@ func waitAOF(tb testing.TB, s *resptest.Server) {
 	tb.Helper()
 	c := s.Client(tb)
 	resptest.WaitFor(tb, "a log at "+s.Addr, func() bool {
-		info, err := c.Do(tb.Context(), "INFO", "persistence")
-		if err != nil {
-			tb.Fatal(err)
-		}
+		info := resptest.Do(tb, c, "INFO", "persistence")
 		now := resp.ParseInfo(info.Text())
 		return now["aof_enabled"] == "1" && now["aof_rewrite_in_progress"] == "0" && now["aof_rewrite_scheduled"] == "0"
 	})
@@ -58,9 +55,7 @@ func TestPromotedRoleSurvivesCrash(t *testing.T) {
 		to.Kill()
 	})
 	c.wake()
-	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: to.Addr}); err != nil {
-		t.Fatal(err)
-	}
+	c.mustPromote(Promote{Group: 1, Addr: to.Addr})
 	c.stop()
 	run := c.group().Servers[1].RunID
 	to.Restart(t)
@@ -92,9 +87,7 @@ func promoteAndKill(t *testing.T, c *cluster, demote bool) *resptest.Server {
 		to.Kill()
 	})
 	c.wake()
-	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: to.Addr}); err != nil {
-		t.Fatal(err)
-	}
+	c.mustPromote(Promote{Group: 1, Addr: to.Addr})
 	if demote {
 		resptest.WaitFor(t, "the order to the old master", func() bool { return mustInspect(t, targetOf(c.first)).Role == redis.RoleReplica })
 	}
@@ -131,9 +124,7 @@ func TestMasterRestartedAsEmptyReplicaIsReplaced(t *testing.T) {
 	c := newCluster(t, clusterSpec{replicas: 1})
 	to := c.others()[0]
 	c.write(20)
-	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: to.Addr}); err != nil {
-		t.Fatal(err)
-	}
+	c.mustPromote(Promote{Group: 1, Addr: to.Addr})
 	to.Do(t, "SET", "later", "x")
 	c.waitFollows(c.first.Addr)
 	resptest.WaitFor(t, "the write", func() bool { return c.first.Do(t, "GET", "later") == "x" })
@@ -155,9 +146,7 @@ func TestOverwrittenMasterIsReportedAsRollback(t *testing.T) {
 	to.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(c.first.Port))
 	probetest.Wait(t, c.prober, to.Addr, "the copy", func(h probe.Health) bool { return h.LinkUp && h.RunID != run })
 	c.wake()
-	if got := c.waitRecovered().Do(t, "GET", "key7"); got != "v" {
-		t.Errorf("the key is %q", got)
-	}
+	c.waitRecovered().Want(t, "v", "GET", "key7")
 	if r := c.group().Rollback; r == nil || !strings.Contains(r.Evidence, "predates the promotion of "+to.Addr) {
 		t.Errorf("history:\n%s", c.history())
 	}
@@ -178,10 +167,8 @@ func TestSwappedRolesAfterRestartLoseNothing(t *testing.T) {
 	c.wake()
 	g := c.wait("the end", func(g topology.Group) bool { return g.Promoted != 0 && g.Promotion == nil })
 	c.waitFollows(replica.Addr)
-	for addr, s := range c.servers {
-		if got := s.Do(t, "GET", "key7"); got != "v" {
-			t.Errorf("%s has %q", addr, got)
-		}
+	for _, s := range c.servers {
+		s.Want(t, "v", "GET", "key7")
 	}
 	if !strings.Contains(c.history(), "no other server has newer data") {
 		t.Errorf("group %+v, history:\n%s", g, c.history())
@@ -276,9 +263,7 @@ func TestForgetPromotionWhenFull(t *testing.T) {
 	if err := ForgetPromotion(t.Context(), Forget{Master: targetOf(m), Was: 4711, Epoch: 12}); err != nil {
 		t.Fatal(err)
 	}
-	if got := m.Do(t, "GET", fence.GroupKey); got != "12" {
-		t.Errorf("the key has %q", got)
-	}
+	m.Want(t, "12", "GET", fence.GroupKey)
 }
 
 // TestOtherClustersEpoch checks that only FORCE overrides another cluster's epoch, and that the errors name the commands to run.
@@ -296,9 +281,7 @@ func TestOtherClustersEpoch(t *testing.T) {
 	if g := c.group(); g.Master != c.first.Addr {
 		t.Fatalf("%s is the master", g.Master)
 	}
-	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr, Force: true}); err != nil {
-		t.Fatal(err)
-	}
+	c.mustPromote(Promote{Group: 1, Addr: replica.Addr, Force: true})
 	if g := c.group(); g.Master != replica.Addr || replica.Do(t, "GET", fence.GroupKey) != strconv.FormatUint(g.Promoted, 10) {
 		t.Errorf("group %+v, key %s", g, replica.Do(t, "GET", fence.GroupKey))
 	}
@@ -325,9 +308,7 @@ func TestLaterPromotionIsNotOverruled(t *testing.T) {
 	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr, Force: true}); !errors.Is(err, errFenced) {
 		t.Errorf("by a leader of the past: %v", err)
 	}
-	if got := replica.Do(t, "GET", fence.GroupKey); got != "4000000" {
-		t.Errorf("the key has %q", got)
-	}
+	replica.Want(t, "4000000", "GET", fence.GroupKey)
 }
 
 // TestTemporarySettingsAreRestored checks that settings lifted for a role change are restored even if leadership is lost in the

@@ -101,19 +101,14 @@ func TestDelayedWriteIsDropped(t *testing.T) {
 			if mutant {
 				name = "n2" // not recognized as a node connection
 			}
-			node, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: network.addr, Name: name})
-			if err != nil {
-				t.Fatal(err)
-			}
+			node := resptest.Connect(t, resp.ClientOptions{Addr: network.addr, Name: name})
 			defer node.Close()
 			var write sync.WaitGroup
 			var writeErr error
 			write.Go(func() { _, writeErr = node.Do(context.Background(), "SET", "k", "late-write") })
 			network.waitHeld(t)
 			for _, addr := range []string{c.others()[0].Addr, c.first.Addr} {
-				if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: addr}); err != nil {
-					t.Fatal(err)
-				}
+				c.mustPromote(Promote{Group: 1, Addr: addr})
 				c.waitFollows(c.others()[0].Addr)
 			}
 			c.first.Do(t, "SET", "k", "newer")

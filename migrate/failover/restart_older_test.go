@@ -75,10 +75,8 @@ func restartOlder(t *testing.T, how string) {
 		t.Errorf("master %s, history:\n%s", g.Master, c.history())
 	}
 	c.waitFollows(c.others()[0].Addr)
-	for addr, s := range c.servers {
-		if got := s.Do(t, "GET", "key7"); got != "newer" {
-			t.Errorf("%s has %q", addr, got)
-		}
+	for _, s := range c.servers {
+		s.Want(t, "newer", "GET", "key7")
 	}
 }
 
@@ -102,9 +100,7 @@ func TestRecoveryWaitsForNewerReplica(t *testing.T) {
 	}
 	replica.Restart(t)
 	c.wait("the replica to be promoted", func(g topology.Group) bool { return g.Master == replica.Addr && g.Promotion == nil })
-	if got := replica.Do(t, "GET", "key7"); got != "newer" {
-		t.Errorf("the key is %q", got)
-	}
+	replica.Want(t, "newer", "GET", "key7")
 }
 
 // TestSnapshotBeforePromotionLoses restarts a promoted master from a snapshot that predates its promotion (SAFETY F4).
@@ -115,9 +111,7 @@ func TestSnapshotBeforePromotionLoses(t *testing.T) {
 	second, other := c.others()[0], c.others()[1]
 	c.write(20)
 	save(t, second)
-	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: second.Addr}); err != nil {
-		t.Fatal(err)
-	}
+	c.mustPromote(Promote{Group: 1, Addr: second.Addr})
 	c.waitFollows(other.Addr)
 	c.first.Kill()
 	for i := range 20 {
@@ -130,9 +124,7 @@ func TestSnapshotBeforePromotionLoses(t *testing.T) {
 	})
 	second.Restart(t)
 	c.wait("the other to be promoted", func(g topology.Group) bool { return g.Master == other.Addr && g.Promotion == nil })
-	if got := other.Do(t, "GET", "key7"); got != "newer" {
-		t.Errorf("the key is %q", got)
-	}
+	other.Want(t, "newer", "GET", "key7")
 }
 
 // save runs SAVE, waiting for any background save to finish first.
@@ -184,9 +176,7 @@ func TestRecoveryWaitsForLoadingReplica(t *testing.T) {
 	}
 	loaded()
 	c.wait("the replica to be promoted", func(g topology.Group) bool { return g.Master == replica.Addr && g.Promotion == nil })
-	if got := replica.Do(t, "GET", "key7"); got != "v" {
-		t.Errorf("the key is %q", got)
-	}
+	replica.Want(t, "v", "GET", "key7")
 }
 
 // TestNewLeaderDistrustsEmptyMaster checks that a leader that never saw the old process still waits for the replica (SAFETY F4).
@@ -209,9 +199,7 @@ func TestNewLeaderDistrustsEmptyMaster(t *testing.T) {
 	}
 	replica.Restart(t)
 	c.wait("the replica to be promoted", func(g topology.Group) bool { return g.Master == replica.Addr && g.Promotion == nil })
-	if got := replica.Do(t, "GET", "key7"); got != "v" {
-		t.Errorf("the key is %q", got)
-	}
+	replica.Want(t, "v", "GET", "key7")
 }
 
 // forget resets the prober, as if its node had just started.
@@ -251,9 +239,7 @@ func TestRestartedReplicaIsNotPromoted(t *testing.T) {
 			if g := c.group(); g.Master != c.first.Addr {
 				t.Fatalf("%s was promoted with %q, history:\n%s", g.Master, replica.Do(t, "GET", "key7"), c.history())
 			}
-			if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr, Force: true}); err != nil {
-				t.Fatal(err)
-			}
+			c.mustPromote(Promote{Group: 1, Addr: replica.Addr, Force: true})
 		})
 	}
 }
@@ -272,18 +258,14 @@ func TestRestartBeforePromotion(t *testing.T) {
 	replica.Do(t, "CONFIG", "SET", "appendonly", "no")
 	c.first.Do(t, "SET", "key7", "new")
 	c.caughtUp()
-	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr, Who: "someone"}); err != nil {
-		t.Fatal(err)
-	}
+	c.mustPromote(Promote{Group: 1, Addr: replica.Addr, Who: "someone"})
 	c.waitFollows(c.first.Addr)
 	probetest.Wait(t, c.prober, replica.Addr, "the keys", func(h probe.Health) bool { return h.Role == redis.RoleMaster && h.Keys >= 20 })
 	replica.Restart(t)
 	c.wait("the other to be promoted", func(g topology.Group) bool { return g.Master == c.first.Addr && g.Promotion == nil })
 	c.waitFollows(replica.Addr)
 	for _, server := range []*resptest.Server{c.first, replica} {
-		if got := server.Do(t, "GET", "key7"); got != "new" {
-			t.Errorf("%s has %q", server.Addr, got)
-		}
+		server.Want(t, "new", "GET", "key7")
 	}
 	// A master that is probed while it is loading is replaced before its data can be compared.
 	if h := c.history(); !strings.Contains(h, "its data is older") && !strings.Contains(h, "is loading its data") {

@@ -53,9 +53,7 @@ func TestMasterRestartedWithItsDataStays(t *testing.T) {
 	}
 	replica := c.others()[0]
 	c.waitFollows(replica.Addr)
-	if got := replica.Do(t, "GET", "key7"); got != "v" {
-		t.Errorf("the replica has %q", got)
-	}
+	replica.Want(t, "v", "GET", "key7")
 	replica.Restart(t)
 	for _, event := range []string{"its master " + c.first.Addr + " has restarted, and no other server has newer data", "its replica " + replica.Addr + " has restarted"} {
 		c.wait(event, func(topology.Group) bool { return strings.Contains(c.history(), event) })
@@ -116,12 +114,8 @@ func TestRestartEmptyFailoverOff(t *testing.T) {
 	if a := c.waitAlarm("master-empty"); !strings.Contains(a.String(), "PROMOTE 1 "+replica.Addr+" FORCE") {
 		t.Errorf("alarm %q", a.Text)
 	}
-	if _, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: replica.Addr, Force: true}); err != nil {
-		t.Fatal(err)
-	}
-	if got := replica.Do(t, "GET", "key7"); got != "v" {
-		t.Errorf("the key is %q", got)
-	}
+	c.mustPromote(Promote{Group: 1, Addr: replica.Addr, Force: true})
+	replica.Want(t, "v", "GET", "key7")
 }
 
 // TestOriginAge checks that a replica of the previous master stays eligible for promotion only until the link-down limit has

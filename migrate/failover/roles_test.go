@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"sync"
@@ -38,62 +39,28 @@ func (p *holdProxy) waitHeld(tb testing.TB) {
 
 func newHoldProxy(tb testing.TB, to, trigger string) *holdProxy {
 	tb.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		tb.Fatal(err)
-	}
 	free := make(chan struct{})
-	p := &holdProxy{addr: l.Addr().String(), held: make(chan struct{}), free: sync.OnceFunc(func() { close(free) })}
-	var all sync.WaitGroup
-	ctx, cancel := context.WithCancel(context.Background())
-	tb.Cleanup(func() { p.free(); cancel(); l.Close(); all.Wait() })
+	p := &holdProxy{held: make(chan struct{}), free: sync.OnceFunc(func() { close(free) })}
 	var once sync.Once
-	pass := func(client net.Conn) {
-		defer client.Close()
-		server, err := net.Dial("tcp", to)
-		if err != nil {
-			return // the server is down
-		}
-		defer server.Close()
-		defer context.AfterFunc(ctx, func() { client.Close(); server.Close() })()
-		all.Go(func() { // copies the replies
-			defer client.Close()
-			copyAll(client, server, nil)
-		})
-		copyAll(server, client, func(data []byte) {
-			if bytes.Contains(data, []byte(trigger)) {
-				once.Do(func() { close(p.held); <-free })
-			}
-		})
-	}
-	all.Go(func() {
-		for {
-			client, err := l.Accept()
-			if err != nil {
-				return
-			}
-			all.Go(func() { pass(client) })
+	inspect := observer(func(data []byte) {
+		if bytes.Contains(data, []byte(trigger)) {
+			once.Do(func() { close(p.held); <-free })
 		}
 	})
+	p.addr = resptest.StartScripted(tb, resptest.Script{Greet: func(client net.Conn) bool {
+		resptest.Forward(client, io.TeeReader(client, inspect), to)
+		return false
+	}}).Addr
+	tb.Cleanup(p.free)
 	return p
 }
 
-func copyAll(to, from net.Conn, inspect func([]byte)) {
-	buf := make([]byte, 4096)
-	for {
-		n, err := from.Read(buf)
-		if n > 0 && inspect != nil {
-			inspect(buf[:n])
-		}
-		if n > 0 {
-			if _, werr := to.Write(buf[:n]); werr != nil {
-				return
-			}
-		}
-		if err != nil {
-			return
-		}
-	}
+// observer is a writer that passes its input to a function.
+type observer func(data []byte)
+
+func (o observer) Write(data []byte) (int, error) {
+	o(data)
+	return len(data), nil
 }
 
 // TestDelayedRoleChangeIsFenced delivers a deposed leader's REPLICAOF after the next leader has promoted the server. It must have
@@ -106,10 +73,7 @@ func TestDelayedRoleChangeIsFenced(t *testing.T) {
 			old := resptest.StartRedis(t)
 			server := old.StartReplica(t)
 			proxy := newHoldProxy(t, server.Addr, "REPLICAOF")
-			c, err := redis.Dial(t.Context(), redis.Target{Addr: proxy.addr})
-			if err != nil {
-				t.Fatal(err)
-			}
+			c := dialTarget(t, redis.Target{Addr: proxy.addr})
 			defer c.Close()
 			late := make(chan error, 1)
 			go func() { // exits when the role change returns
@@ -128,14 +92,12 @@ func TestDelayedRoleChangeIsFenced(t *testing.T) {
 			}
 			server.Do(t, "SET", "k", "acknowledged")
 			proxy.free()
-			err = <-late
+			err := <-late
 			if !mutant {
 				if !errors.Is(err, errFenced) {
 					t.Errorf("the late order: %v", err)
 				}
-				if got := server.Do(t, "GET", "k"); got != "acknowledged" {
-					t.Errorf("the master has %q", got)
-				}
+				server.Want(t, "acknowledged", "GET", "k")
 				return
 			}
 			resptest.WaitFor(t, "the mutant to do its harm", func() bool {
@@ -151,10 +113,7 @@ func TestDelayedRoleChangeIsFenced(t *testing.T) {
 
 func changeRole(tb testing.TB, s *resptest.Server, o roleChange) error {
 	tb.Helper()
-	c, err := redis.Dial(tb.Context(), redis.Target{Addr: s.Addr})
-	if err != nil {
-		tb.Fatal(err)
-	}
+	c := dialTarget(tb, redis.Target{Addr: s.Addr})
 	defer c.Close()
 	return o.run(tb.Context(), c)
 }
@@ -171,9 +130,7 @@ func TestRoleChanges(t *testing.T) {
 		}
 	}
 	must("promote a", a, roleChange{epoch: 5}, nil)
-	if got := a.Do(t, "GET", fence.GroupKey); got != "5" {
-		t.Errorf("the key is %q", got)
-	}
+	a.Want(t, "5", "GET", fence.GroupKey)
 	must("an earlier promotion", a, roleChange{epoch: 4}, errFenced)
 	must("an earlier promotion to follow", a, roleChange{epoch: 4, follow: &redis.Target{Addr: b.Addr}}, errFenced)
 	must("the same once more", a, roleChange{epoch: 5}, nil)
@@ -191,10 +148,7 @@ func TestRoleChanges(t *testing.T) {
 	table := &memory{Memory: topologytest.New(t)}
 	table.Must(topology.GroupAdd{ID: 1, Servers: []topology.Server{{Addr: b.Addr}, {Addr: a.Addr}}})
 	r := newReconciler(&Controller{cfg: DefaultConfig(), store: table, log: slog.New(slog.DiscardHandler)}, 1)
-	c, err := redis.Dial(t.Context(), redis.Target{Addr: a.Addr})
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := dialTarget(t, redis.Target{Addr: a.Addr})
 	defer c.Close()
 	if err := r.replicateFrom(t.Context(), c, 1, redis.Target{Addr: b.Addr}, topology.Credentials{}, 8); err != nil {
 		t.Errorf("a full server: %v", err)

@@ -35,10 +35,7 @@ func (s store) do(tb testing.TB, db int, commands ...[]string) string {
 	defer c.Close()
 	text := ""
 	for _, args := range append([][]string{{"SELECT", fmt.Sprint(db)}}, commands...) {
-		r, err := c.Do(tb.Context(), args...)
-		if err != nil {
-			tb.Fatal(err)
-		}
+		r := resptest.Do(tb, c, args...)
 		if text = r.Text(); r.Kind.String() == "integer" {
 			text = fmt.Sprint(r.Int)
 		}

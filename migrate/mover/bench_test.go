@@ -11,6 +11,7 @@ import (
 
 	"codis/migrate/internal/catchup"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 )
 
 // BenchmarkMove migrates 100-byte strings between two servers, with and without background traffic.
@@ -36,9 +37,7 @@ func BenchmarkMove(b *testing.B) {
 					for j := range 1000 {
 						cmd = append(cmd, fmt.Sprintf("key:%09d", i+j), value)
 					}
-					if _, err := c.Do(b.Context(), cmd...); err != nil {
-						b.Fatal(err)
-					}
+					resptest.Do(b, c, cmd...)
 				}
 				t.do(t.to, "FLUSHALL")
 				t.moved = false

@@ -18,7 +18,7 @@ func TestServerStateLevels(t *testing.T) {
 		{StateSuspect, StateDown, "WARN"}, {StateUp, StateDenied, "WARN"}, {StateDown, StateUp, "INFO"},
 		{StateUp, StateSuspect, "DEBUG"}, {StateUp, StateSyncing, "DEBUG"},
 	} {
-		seen := resptest.NewLog()
+		seen := resptest.NewLog(slog.LevelDebug)
 		w := watch{prober: &Prober{log: slog.New(seen)}}
 		w.log(t.Context(), Health{State: tt.is}, tt.was)
 		if got := seen.Level("server state"); got != tt.want {

@@ -59,10 +59,7 @@ func TestCheckDetectsDamage(t *testing.T) {
 	s := resptest.StartRedis(t)
 	s.Do(t, "RPUSH", "list", "a", "b")
 	s.Do(t, "SAVE")
-	data, err := os.ReadFile(filepath.Join(s.Dir, "dump.rdb"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	data := resptest.ReadFile(t, filepath.Join(s.Dir, "dump.rdb"))
 	check := func(data []byte) (File, error) { return Check(bytes.NewReader(data), int64(len(data))) }
 	if f, err := check(data); err != nil || f != (File{PayloadVersion([]byte(s.Do(t, "DUMP", "list"))), true}) {
 		t.Fatalf("got %+v, %v", f, err)

@@ -16,9 +16,7 @@ func TestInspectMasterAndReplica(t *testing.T) {
 	m := resptest.StartRedis(t, "--databases", "20")
 	c := m.Client(t)
 	for _, cmd := range [][]string{{"SET", "a", "1"}, {"SET", "b", "1"}, {"SELECT", "3"}, {"SET", "c", "1"}} {
-		if _, err := c.Do(t.Context(), cmd...); err != nil {
-			t.Fatal(err)
-		}
+		resptest.Do(t, c, cmd...)
 	}
 	r := m.StartReplica(t)
 
@@ -134,9 +132,7 @@ func TestInspectMaxClients(t *testing.T) {
 	s := resptest.StartRedis(t)
 	keep := s.Client(t)
 	resptest.WaitFor(t, "all other clients to disconnect", func() bool {
-		if _, err := keep.Do(t.Context(), "CONFIG", "SET", "maxclients", "1"); err != nil {
-			t.Fatal(err)
-		}
+		resptest.Do(t, keep, "CONFIG", "SET", "maxclients", "1")
 		_, err := Inspect(t.Context(), target(s))
 		if err == nil {
 			return false

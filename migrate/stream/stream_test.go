@@ -185,13 +185,9 @@ func TestKeylessWriteEndsTheStream(t *testing.T) {
 	for _, command := range []string{"FLUSHALL", "FLUSHDB", "SWAPDB 0 1"} {
 		s := resptest.StartRedis(t)
 		c := s.Client(t)
-		if _, err := c.Do(t.Context(), "SET", "k", "v"); err != nil {
-			t.Fatal(err)
-		}
+		resptest.Do(t, c, "SET", "k", "v")
 		f, _ := follow(t, s)
-		if _, err := c.Do(t.Context(), strings.Fields(command)...); err != nil {
-			t.Fatal(err)
-		}
+		resptest.Do(t, c, strings.Fields(command)...)
 		if err := f.Reach(t.Context(), 1<<62); !errors.Is(err, ErrUnclear) {
 			t.Errorf("%s: %v", command, err)
 		}
@@ -218,10 +214,7 @@ func TestOpenCausesNoFullSync(t *testing.T) {
 		f, _ := follow(t, s)
 		f.Close()
 	}
-	r, err := c.Do(t.Context(), "INFO")
-	if err != nil {
-		t.Fatal(err)
-	}
+	r := resptest.Do(t, c, "INFO")
 	info := resp.ParseInfo(r.Text())
 	if info["latest_fork_usec"] != "0" || info["rdb_bgsave_in_progress"] != "0" {
 		t.Errorf("the server has forked: latest_fork_usec %s", info["latest_fork_usec"])
@@ -277,9 +270,7 @@ func TestWAITDoesNotCountAFollower(t *testing.T) {
 	s := resptest.StartRedis(t)
 	follow(t, s)
 	c := s.Client(t)
-	if _, err := c.Do(t.Context(), "SET", "k", "v"); err != nil {
-		t.Fatal(err)
-	}
+	resptest.Do(t, c, "SET", "k", "v")
 	if r, err := c.Do(t.Context(), "WAIT", "1", "50"); err != nil || r.Int != 0 {
 		t.Errorf("WAIT: %v, %v", r, err)
 	}

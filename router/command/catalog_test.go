@@ -2,20 +2,17 @@ package command
 
 import (
 	"bytes"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 )
 
 // TestLearnedRowsMatchTheTable renames the commands of a recorded server, so that all of them must be learned.
 func TestLearnedRowsMatchTheTable(t *testing.T) {
-	raw, err := os.ReadFile("testdata/command.resp")
-	if err != nil {
-		t.Fatal(err)
-	}
+	raw := resptest.ReadFile(t, "testdata/command.resp")
 	reply, _, err := resp.ParseReply(raw)
 	if err != nil {
 		t.Fatal(err)

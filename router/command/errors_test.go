@@ -58,10 +58,7 @@ func TestErrorsMatchServer(t *testing.T) {
 	}
 	client := newServer(t)
 	// The server looks up the script or function before it validates numkeys.
-	sha, err := client.Do(context.Background(), "SCRIPT", "LOAD", "return 1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	sha := resptest.Do(t, client, "SCRIPT", "LOAD", "return 1")
 	if _, err := client.Do(context.Background(), "FUNCTION", "LOAD", "#!lua name=l\n"+
 		"redis.register_function{function_name='f', callback=function() end, flags={'no-writes'}}"); err != nil {
 		t.Fatal(err)

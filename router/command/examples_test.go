@@ -2,7 +2,6 @@ package command
 
 import (
 	"context"
-	"os"
 	"strings"
 	"testing"
 
@@ -20,10 +19,7 @@ type example struct {
 
 func readExamples(tb testing.TB) (examples []example) {
 	tb.Helper()
-	text, err := os.ReadFile("testdata/examples.txt")
-	if err != nil {
-		tb.Fatal(err)
-	}
+	text := resptest.ReadFile(tb, "testdata/examples.txt")
 	for line := range strings.Lines(string(text)) {
 		line = strings.TrimSpace(line)
 		if line == "" || line[0] == '#' {
@@ -85,7 +81,7 @@ func TestKeysMatchServer(t *testing.T) {
 			t.Errorf("%s: the server: %v", e.line, err)
 			continue
 		}
-		got := mustParse(t, AppendCommandReply(nil, query))
+		got := resptest.Parse(t, AppendCommandReply(nil, query))
 		if show(got) != show(want) {
 			t.Errorf("%s:\n got %s\nwant %s", e.line, show(got), show(want))
 		}
@@ -111,15 +107,6 @@ func keyTexts(request [][]byte, keys []int) []string {
 		texts[i] = string(request[key])
 	}
 	return texts
-}
-
-func mustParse(tb testing.TB, reply []byte) resp.Reply {
-	tb.Helper()
-	r, n, err := resp.ParseReply(reply)
-	if err != nil || n != len(reply) {
-		tb.Fatalf("reply %.200q: %d of %d bytes are a reply: %v", reply, n, len(reply), err)
-	}
-	return r
 }
 
 // show formats a reply, including the kind of each element.

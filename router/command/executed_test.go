@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 )
 
 // TestKeysAsExecuted runs requests for which COMMAND GETKEYS is wrong, and checks that the extractors find the keys that the server
@@ -67,9 +68,6 @@ func TestKeysAsExecuted(t *testing.T) {
 
 func exists(tb testing.TB, client *resp.Client, key string) bool {
 	tb.Helper()
-	r, err := client.Do(context.Background(), "EXISTS", key)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	r := resptest.Do(tb, client, "EXISTS", key)
 	return r.Int == 1
 }

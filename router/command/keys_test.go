@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"slices"
 	"testing"
+
+	"codis/router/resp/resptest"
 )
 
 // TestKeyIsTheOnlyKey checks that the Command.Key fast path agrees with the key specs.
@@ -77,10 +79,10 @@ func FuzzRequest(f *testing.F) {
 	slotOf := func(key []byte) int { return len(key) }
 	f.Fuzz(func(t *testing.T, line []byte) {
 		args := bytes.Split(line, []byte{'\n'})
-		mustParse(t, AppendUnknown(nil, args))
-		mustParse(t, AppendCommandReply(nil, args))
+		resptest.Parse(t, AppendUnknown(nil, args))
+		resptest.Parse(t, AppendCommandReply(nil, args))
 		for _, sub := range []string{"GETKEYS", "GETKEYSANDFLAGS", "INFO", "DOCS", "LIST"} {
-			mustParse(t, AppendCommandReply(nil, append([][]byte{[]byte("COMMAND"), []byte(sub)}, args...)))
+			resptest.Parse(t, AppendCommandReply(nil, append([][]byte{[]byte("COMMAND"), []byte(sub)}, args...)))
 		}
 		c := Lookup(args[0])
 		if c == nil {
@@ -101,7 +103,7 @@ func FuzzRequest(f *testing.F) {
 				}
 			}
 			if err := row.Check(args, slotOf); err != nil {
-				mustParse(t, append([]byte("-"+err.Error()), "\r\n"...))
+				resptest.Parse(t, append([]byte("-"+err.Error()), "\r\n"...))
 			}
 		}
 	})

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"codis/router/resp/resptest"
 )
 
 var update = flag.Bool("update", false, "rewrite testdata/table.golden")
@@ -37,10 +39,7 @@ func TestTable(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	want := resptest.ReadFile(t, path)
 	got, lines := strings.Split(out.String(), "\n"), strings.Split(string(want), "\n")
 	for i := range min(len(got), len(lines)) {
 		if got[i] != lines[i] {

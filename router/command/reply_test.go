@@ -19,16 +19,14 @@ func reply(tb testing.TB, args ...string) resp.Reply {
 	for _, arg := range args {
 		request = append(request, []byte(arg))
 	}
-	return mustParse(tb, AppendCommandReply(nil, request))
+	return resptest.Parse(tb, AppendCommandReply(nil, request))
 }
 
 // newServer starts a server and connects with RESP3, whose replies carry more type information.
 func newServer(tb testing.TB) *resp.Client {
 	tb.Helper()
 	client := resptest.StartRedis(tb).Client(tb)
-	if _, err := client.Do(context.Background(), "HELLO", "3"); err != nil {
-		tb.Fatal(err)
-	}
+	resptest.Do(tb, client, "HELLO", "3")
 	return client
 }
 
@@ -52,7 +50,7 @@ func TestCommandInfoMatchesServer(t *testing.T) {
 		element.Array[9] = supportedOnly(element.Array[9], 1)
 		for _, row := range append([]resp.Reply{element}, element.Array[9].Array...) {
 			if arity, ok := newerArities[row.Array[0].Text()]; ok {
-				row.Array[1] = mustParse(t, resp.AppendInt(nil, int64(arity)))
+				row.Array[1] = resptest.Parse(t, resp.AppendInt(nil, int64(arity)))
 			}
 		}
 		want[name] = element
@@ -221,7 +219,7 @@ func TestHelp(t *testing.T) {
 		if c.Local != LocalHelp && c.Name != "command|help" {
 			continue
 		}
-		lines := mustParse(t, AppendHelp(nil, c)).Strings()
+		lines := resptest.Parse(t, AppendHelp(nil, c)).Strings()
 		if n := len(lines); !strings.HasPrefix(lines[0], strings.ToUpper(container(c.Name))+" <subcommand>") || lines[n-2] != "HELP" {
 			t.Errorf("%s: %q", c.Name, lines)
 		}
@@ -230,7 +228,7 @@ func TestHelp(t *testing.T) {
 	if !slices.Contains(config, "GETKEYS") {
 		t.Errorf("COMMAND HELP: %q", config)
 	}
-	help := mustParse(t, AppendHelp(nil, Lookup([]byte("config")).Resolve(arguments("config help")))).Strings()
+	help := resptest.Parse(t, AppendHelp(nil, Lookup([]byte("config")).Resolve(arguments("config help")))).Strings()
 	if slices.Contains(help, "REWRITE") || !slices.Contains(help, "GET") {
 		t.Errorf("CONFIG HELP: %q", help)
 	}

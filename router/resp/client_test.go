@@ -72,15 +72,10 @@ func TestDialSetUp(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	s := resptest.StartRedis(t, "--requirepass", "sesame", "--unixsocket", "redis.sock")
 	admin := s.Client(t)
-	if _, err := admin.Do(t.Context(), "ACL", "SETUSER", "ann", "on", ">pw", "+@all", "~*"); err != nil {
-		t.Fatal(err)
-	}
+	resptest.Do(t, admin, "ACL", "SETUSER", "ann", "on", ">pw", "+@all", "~*")
 	for _, addr := range []string{s.Addr, "unix:" + s.Dir + "/redis.sock"} {
 		o := resp.ClientOptions{Addr: addr, User: "ann", Password: "pw", Name: "codis:n1", DB: 3}
-		c, err := resp.Dial(t.Context(), o)
-		if err != nil {
-			t.Fatal(err)
-		}
+		c := resptest.Connect(t, o)
 		defer c.Close()
 		r, err := c.Do(t.Context(), "CLIENT", "INFO")
 		for _, want := range []string{"user=ann", "name=codis:n1", "db=3"} {
@@ -139,16 +134,6 @@ func scripted(t *testing.T, text string) (addr string) {
 	return resptest.StartFake(t, "", func(string) string { return text + resptest.HangUp }).Addr
 }
 
-func dial(t *testing.T, o resp.ClientOptions) *resp.Client {
-	t.Helper()
-	c, err := resp.Dial(t.Context(), o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { c.Close() })
-	return c
-}
-
 func TestClientFaults(t *testing.T) {
 	resptest.CheckLeaks(t)
 	tests := []struct{ name, reply, want string }{
@@ -158,7 +143,7 @@ func TestClientFaults(t *testing.T) {
 		{"deep reply", strings.Repeat("*1\r\n", 1000) + ":1\r\n", "nested too deep"},
 	}
 	for _, tt := range tests {
-		c := dial(t, resp.ClientOptions{Addr: scripted(t, tt.reply)})
+		c := resptest.Connect(t, resp.ClientOptions{Addr: scripted(t, tt.reply)})
 		_, err := c.Do(t.Context(), "GET", "k")
 		if err == nil || !strings.HasPrefix(err.Error(), c.Addr()+": GET: ") || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: got %v", tt.name, err)
@@ -171,13 +156,9 @@ func TestClientFaults(t *testing.T) {
 
 // TestClientRefused checks that the error of a server at maxclients is reported, even though it closes without reading the request.
 func TestClientRefused(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
+	l := resptest.Listen(t, "tcp", "127.0.0.1:0")
 	for _, size := range []int{1, 4 << 20} {
-		c := dial(t, resp.ClientOptions{Addr: l.Addr().String()})
+		c := resptest.Connect(t, resp.ClientOptions{Addr: l.Addr().String()})
 		conn, err := l.Accept()
 		if err != nil {
 			t.Fatal(err)
@@ -192,7 +173,7 @@ func TestClientRefused(t *testing.T) {
 }
 
 func TestClientSkipsPushes(t *testing.T) {
-	c := dial(t, resp.ClientOptions{Addr: scripted(t, ">2\r\n+invalidate\r\n*0\r\n+OK\r\n")})
+	c := resptest.Connect(t, resp.ClientOptions{Addr: scripted(t, ">2\r\n+invalidate\r\n*0\r\n+OK\r\n")})
 	if r, err := c.Do(t.Context(), "SET", "k", "v"); err != nil || r.Text() != "OK" {
 		t.Errorf("got %v, %v", r, err)
 	}
@@ -223,7 +204,7 @@ func TestClientContext(t *testing.T) {
 		}
 	})
 	t.Run("timeout", func(t *testing.T) {
-		c := dial(t, resp.ClientOptions{Addr: s.Addr, Timeout: 50 * time.Millisecond})
+		c := resptest.Connect(t, resp.ClientOptions{Addr: s.Addr, Timeout: 50 * time.Millisecond})
 		if _, err := c.Do(t.Context(), block...); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("got %v", err)
 		}
@@ -252,9 +233,7 @@ func TestClientContext(t *testing.T) {
 func TestClientDetach(t *testing.T) {
 	s := resptest.StartRedis(t)
 	c := s.Client(t)
-	if _, err := c.Do(t.Context(), "PING"); err != nil {
-		t.Fatal(err)
-	}
+	resptest.Do(t, c, "PING")
 	conn, err := c.Detach()
 	if err != nil {
 		t.Fatal(err)
@@ -272,10 +251,8 @@ func TestClientDetach(t *testing.T) {
 		t.Errorf("got %q, %v", got, err)
 	}
 
-	c = dial(t, resp.ClientOptions{Addr: scripted(t, "+OK\r\n+surplus\r\n")})
-	if _, err := c.Do(t.Context(), "PING"); err != nil {
-		t.Fatal(err)
-	}
+	c = resptest.Connect(t, resp.ClientOptions{Addr: scripted(t, "+OK\r\n+surplus\r\n")})
+	resptest.Do(t, c, "PING")
 	if _, err := c.Detach(); !errors.Is(err, resp.ErrUnread) {
 		t.Errorf("with unread bytes: %v", err)
 	}

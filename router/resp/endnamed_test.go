@@ -14,12 +14,7 @@ func TestEndNamed(t *testing.T) {
 	t.Parallel()
 	server := resptest.StartRedis(t)
 	dial := func(name string) *resp.Client {
-		c, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: server.Addr, Name: name})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { c.Close() })
-		return c
+		return resptest.Connect(t, resp.ClientOptions{Addr: server.Addr, Name: name})
 	}
 	mine, ends, alsoEnds := dial("tool"), dial("codis:n1@a"), dial("codis:n1@b")
 	chosen := func(name string) bool { return strings.HasPrefix(name, "codis:n1@") }

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"codis/migrate/probe"
+	"codis/router/resp/resptest"
 )
 
 var update = flag.Bool("update", false, "rewrite problems.md")
@@ -81,10 +82,7 @@ func TestCatalogHasEveryCode(t *testing.T) {
 			if strings.HasSuffix(file, "_test.go") || file == "catalog.go" {
 				continue
 			}
-			source, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
+			source := resptest.ReadFile(t, file)
 			for _, m := range raised.FindAllSubmatch(source, -1) {
 				codes[string(m[1])] = file
 			}

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"os"
 	"testing"
 
 	"codis/router/resp/resptest"
@@ -22,10 +21,7 @@ func TestTableIsGenerated(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := os.ReadFile("../table_gen.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	got := resptest.ReadFile(t, "../table_gen.go")
 	if !bytes.Equal(got, want) {
 		t.Error("table_gen.go is not up to date: go generate ./router/command")
 	}

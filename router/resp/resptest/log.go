@@ -3,6 +3,7 @@ package resptest
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 )
@@ -10,14 +11,15 @@ import (
 // Log is a slog.Handler that stores each record as a line that starts with its level.
 type Log struct {
 	slog.Handler
+	level slog.Level
 	mu    sync.Mutex // guards lines
 	lines []string
 }
 
-// NewLog returns an empty Log.
-func NewLog() *Log { return &Log{Handler: slog.DiscardHandler} }
+// NewLog returns an empty Log that ignores records below level.
+func NewLog(level slog.Level) *Log { return &Log{Handler: slog.DiscardHandler, level: level} }
 
-func (r *Log) Enabled(context.Context, slog.Level) bool { return true }
+func (r *Log) Enabled(_ context.Context, level slog.Level) bool { return level >= r.level }
 
 func (r *Log) Handle(_ context.Context, record slog.Record) error {
 	line := record.Level.String() + " " + record.Message
@@ -30,15 +32,20 @@ func (r *Log) Handle(_ context.Context, record slog.Record) error {
 
 func (r *Log) WithAttrs([]slog.Attr) slog.Handler { return r }
 
-// Level returns the level of the first line that contains text, or "".
-func (r *Log) Level(text string) string {
+// Lines returns the lines that contain text.
+func (r *Log) Lines(text string) []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, line := range r.lines {
-		if strings.Contains(line, text) {
-			level, _, _ := strings.Cut(line, " ")
-			return level
-		}
+	return slices.DeleteFunc(slices.Clone(r.lines), func(line string) bool { return !strings.Contains(line, text) })
+}
+
+// Count returns the number of lines that contain text.
+func (r *Log) Count(text string) int { return len(r.Lines(text)) }
+
+// Level returns the level of the first line that contains text, or "".
+func (r *Log) Level(text string) (level string) {
+	if lines := r.Lines(text); len(lines) > 0 {
+		level, _, _ = strings.Cut(lines[0], " ")
 	}
-	return ""
+	return level
 }

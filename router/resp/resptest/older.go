@@ -14,13 +14,13 @@ import (
 func StartOlder(tb testing.TB, args ...string) *Server {
 	tb.Helper()
 	path := serverPath(tb)
-	program := readFile(tb, path)
+	program := ReadFile(tb, path)
 	older := filepath.Join(tb.TempDir(), "redis-server")
 	patched := older
 	if match := wrapperScript.FindSubmatch(program); match != nil {
 		patched += ".bin"
 		writeProgram(tb, older, bytes.ReplaceAll(program, match[1], []byte(patched)))
-		program = readFile(tb, string(match[1]))
+		program = ReadFile(tb, string(match[1]))
 	}
 	for _, patch := range [][2]string{{"\x007.0.15\x00", "\x003.2.11\x00"}, {"master_replid:", "master_______:"}} {
 		if !bytes.Contains(program, []byte(patch[0])) {
@@ -34,15 +34,6 @@ func StartOlder(tb testing.TB, args ...string) *Server {
 
 // wrapperScript matches a script written by testdata/tools.sh, and captures the binary that it runs.
 var wrapperScript = regexp.MustCompile(`^#!/bin/sh\n.* exec "([^"]+)"`)
-
-func readFile(tb testing.TB, path string) []byte {
-	tb.Helper()
-	content, err := os.ReadFile(path)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	return content
-}
 
 func writeProgram(tb testing.TB, path string, content []byte) {
 	tb.Helper()

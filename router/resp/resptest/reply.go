@@ -1,6 +1,10 @@
 package resptest
 
-import "codis/router/resp"
+import (
+	"testing"
+
+	"codis/router/resp"
+)
 
 // AppendReply appends the wire encoding of r.
 func AppendReply(dst []byte, r resp.Reply) []byte {
@@ -21,4 +25,14 @@ func AppendReply(dst []byte, r resp.Reply) []byte {
 		return dst
 	}
 	return resp.AppendNil(dst)
+}
+
+// Parse decodes data, which must be exactly one reply.
+func Parse[T string | []byte](tb testing.TB, data T) resp.Reply {
+	tb.Helper()
+	r, n, err := resp.ParseReply([]byte(data))
+	if err != nil || n != len(data) {
+		tb.Fatalf("%.200q: %d of %d bytes are a reply: %v", data, n, len(data), err)
+	}
+	return r
 }

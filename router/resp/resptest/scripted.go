@@ -1,6 +1,7 @@
 package resptest
 
 import (
+	"cmp"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -22,8 +23,10 @@ type Scripted struct {
 }
 
 // Script defines the behaviour of a Scripted server. Its functions write directly to the connection, and return false to close it.
-// Either may be nil.
+// All fields are optional.
 type Script struct {
+	// Addr is the address to listen on. The default is a free loopback port.
+	Addr string
 	// Greet is called for each new connection, before any command.
 	Greet func(conn net.Conn) bool
 	// Command is called for each command.
@@ -33,10 +36,7 @@ type Script struct {
 // StartScripted starts a server, which is stopped when the test ends.
 func StartScripted(tb testing.TB, script Script) *Scripted {
 	tb.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		tb.Fatal(err)
-	}
+	ln := Listen(tb, "tcp", cmp.Or(script.Addr, "127.0.0.1:0"))
 	s := &Scripted{Addr: ln.Addr().String(), conns: make(map[net.Conn]bool)}
 	s.wg.Go(func() {
 		for {

@@ -128,12 +128,19 @@ func (s *Server) StartReplica(tb testing.TB, args ...string) *Server {
 	tb.Helper()
 	replica := StartRedis(tb, args...)
 	replica.Do(tb, "REPLICAOF", "127.0.0.1", strconv.Itoa(s.Port))
-	c := replica.Client(tb)
+	replica.WaitLinked(tb)
+	return replica
+}
+
+// WaitLinked waits until a replica's link to its master is up.
+func (s *Server) WaitLinked(tb testing.TB) {
+	tb.Helper()
+	c := s.Client(tb)
+	defer c.Close()
 	WaitFor(tb, "the replica's link", func() bool {
 		r, err := c.Do(context.Background(), "INFO", "replication")
 		return err == nil && resp.ParseInfo(r.Text())["master_link_status"] == "up"
 	})
-	return replica
 }
 
 // Do sends one command on a new connection and returns the reply as text. An error is fatal to the test.
@@ -141,11 +148,15 @@ func (s *Server) Do(tb testing.TB, args ...string) string {
 	tb.Helper()
 	c := s.Client(tb)
 	defer c.Close()
-	r, err := c.Do(context.Background(), args...)
-	if err != nil {
-		tb.Fatal(err)
+	return Do(tb, c, args...).Text()
+}
+
+// Want is like Do, but reports an error unless the reply is want.
+func (s *Server) Want(tb testing.TB, want string, args ...string) {
+	tb.Helper()
+	if got := s.Do(tb, args...); got != want {
+		tb.Errorf("%q on %s: got %q, want %q", args, s.Addr, got, want)
 	}
-	return r.Text()
 }
 
 // Setting returns a setting's value from CONFIG GET.
@@ -163,14 +174,7 @@ func (s *Server) Setting(tb testing.TB, name string) string {
 // Client connects to the server, using the "--requirepass" argument if there was one. The connection is closed when the test ends.
 func (s *Server) Client(tb testing.TB) *resp.Client {
 	tb.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), launch.Timeout)
-	defer cancel()
-	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: s.Addr, Password: s.Password(), Timeout: launch.Timeout})
-	if err != nil {
-		tb.Fatalf("connect to redis-server: %v", err)
-	}
-	tb.Cleanup(func() { c.Close() })
-	return c
+	return Connect(tb, resp.ClientOptions{Addr: s.Addr, Password: s.Password(), Timeout: launch.Timeout})
 }
 
 func (s *Server) signal(tb testing.TB, sig syscall.Signal) {

@@ -22,17 +22,11 @@ func TestModelsAgreeWithRedis(t *testing.T) {
 				change := o.model.next(r, o.keys(), "t"+strconv.Itoa(i))
 				used[change.cmd[0]] = true
 				o.begin(change, int64(2*i))
-				reply, err := c.Do(t.Context(), change.cmd...)
-				if err != nil {
-					t.Fatal(err)
-				}
+				reply := resptest.Do(t, c, change.cmd...)
 				if o.end(change, ledger.Done, reply, int64(2*i), int64(2*i+1)) {
 					t.Fatalf("%v returned %s, want %s", change.cmd, flat(reply), change.want)
 				}
-				seen, err := c.Do(t.Context(), o.model.read(o.keys())...)
-				if err != nil {
-					t.Fatal(err)
-				}
+				seen := resptest.Do(t, c, o.model.read(o.keys())...)
 				if got := flat(seen); got != o.model.digest() || !o.allows(got, int64(2*i+1), int64(2*i+1)) {
 					t.Fatalf("after %v: got %s, want %s", change.cmd, got, o.model.digest())
 				}

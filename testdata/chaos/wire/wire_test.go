@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"codis/router/resp/resptest"
 	"codis/testdata/lab"
 )
 
@@ -15,10 +16,7 @@ import (
 // receives.
 func newEcho(t *testing.T) (n *Net, addr string, got chan string) {
 	t.Helper()
-	server, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	server := resptest.Listen(t, "tcp", "127.0.0.1:0")
 	got = make(chan string, 100)
 	go func() { // exits when the listener is closed
 		for {
@@ -54,11 +52,7 @@ type client struct {
 
 func dial(t *testing.T, addr string) client {
 	t.Helper()
-	c, err := net.Dial("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { c.Close() })
+	c := resptest.Dial(t, "tcp", addr)
 	return client{c, bufio.NewReader(c)}
 }
 

@@ -86,9 +86,7 @@ func TestPageForcesMigration(t *testing.T) {
 	p.wait("partial progress", fmt.Sprintf(`document.querySelector("#job-%s progress")?.value > 0`, job))
 
 	client := two.Client(t)
-	if _, err := client.Do(t.Context(), "FLUSHALL"); err != nil {
-		t.Fatal(err)
-	}
+	resptest.Do(t, client, "FLUSHALL")
 	nodetest.Do(t, c.Addr(0), "CODIS.JOB", job, "LIMIT", "KEYS", "0")
 	p.seeJob(job, "done")
 }

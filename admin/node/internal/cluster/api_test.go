@@ -227,9 +227,7 @@ func apiSettings(a *nodetest.APIClient, masters ...*resptest.Server) {
 	}
 	require := func(password string) {
 		for _, client := range open {
-			if _, err := client.Do(a.TB.Context(), "CONFIG", "SET", "requirepass", password); err != nil {
-				a.TB.Fatal(err)
-			}
+			resptest.Do(a.TB, client, "CONFIG", "SET", "requirepass", password)
 		}
 	}
 	a.Expect(422, "PATCH /settings", `{"backend-password":"HUNTER"}`)

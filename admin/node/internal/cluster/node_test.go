@@ -237,9 +237,7 @@ func TestClientSeesItsOwnChanges(t *testing.T) {
 		client := nodetest.Connect(t, resp.ClientOptions{Addr: c.Addr(i), Timeout: resptest.Patience})
 		for try := range 50 {
 			events := []string{"KEA", "Kg"}[try%2]
-			if _, err := client.Do(t.Context(), "CODIS.CONFIG", "SET", "notify-keyspace-events", events); err != nil {
-				t.Fatal(err)
-			}
+			resptest.Do(t, client, "CODIS.CONFIG", "SET", "notify-keyspace-events", events)
 			if r, err := client.Do(t.Context(), "CONFIG", "GET", "notify-keyspace-events"); err != nil || len(r.Array) != 2 || r.Array[1].Text() != events {
 				t.Fatalf("node %d, change %d: %q, %v, want %s", i, try, r.Strings(), err, events)
 			}

@@ -11,6 +11,7 @@ import (
 	"codis/admin/node/internal/nodetest"
 	"codis/raftstore/topology"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 	"codis/testdata/lab/ledger"
 )
 
@@ -65,9 +66,7 @@ func (k *leaderKiller) eachKey(addr string, do func(c *resp.Client, db, i int) e
 	k.Helper()
 	c := nodetest.DialNode(k, addr)
 	for db := range killDatabases {
-		if _, err := c.Do(k.Context(), "SELECT", strconv.Itoa(db)); err != nil {
-			k.Fatal(err)
-		}
+		resptest.Do(k, c, "SELECT", strconv.Itoa(db))
 		for i := range killKeys {
 			nodetest.Must(k, do(c, db, i))
 		}

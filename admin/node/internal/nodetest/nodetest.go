@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -93,9 +92,7 @@ func Must(tb testing.TB, err error) {
 // ReadFile returns the contents of a file.
 func ReadFile(tb testing.TB, path string) string {
 	tb.Helper()
-	text, err := os.ReadFile(path)
-	Must(tb, err)
-	return string(text)
+	return string(resptest.ReadFile(tb, path))
 }
 
 // ExportTopology returns a node's topology in the format of CODIS.EXPORT.
@@ -173,10 +170,7 @@ func WaitReply(t *testing.T, addr, command string, texts ...string) {
 // Connect opens a connection that is closed when the test ends.
 func Connect(tb testing.TB, options resp.ClientOptions) *resp.Client {
 	tb.Helper()
-	client, err := resp.Dial(Within(tb, Timeout), options)
-	Must(tb, err)
-	tb.Cleanup(func() { client.Close() })
-	return client
+	return resptest.Connect(tb, options)
 }
 
 // DialNode is like Connect, with default options.
@@ -243,9 +237,7 @@ func Lacks(text string, parts ...string) error {
 // MustDo sends a command on an open connection, and fails the test on an error.
 func MustDo(t *testing.T, c *resp.Client, args ...string) resp.Reply {
 	t.Helper()
-	r, err := c.Do(t.Context(), args...)
-	Must(t, err)
-	return r
+	return resptest.Do(t, c, args...)
 }
 
 // WaitResult waits until the reply to a command, or its error, contains a text.

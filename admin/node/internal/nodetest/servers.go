@@ -5,7 +5,6 @@ import (
 	"io"
 	"net"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -17,11 +16,8 @@ import (
 
 // Proxy forwards connections to a server, and can simulate a network partition.
 type Proxy struct {
-	Addr  string
+	*resptest.Scripted
 	isCut atomic.Bool
-
-	mu    sync.Mutex // guards conns
-	conns []net.Conn
 }
 
 // NewProxy starts a proxy on a free port.
@@ -33,88 +29,37 @@ func NewProxy(tb testing.TB, to string) *Proxy {
 // NewProxyAt starts a proxy that listens on addr.
 func NewProxyAt(tb testing.TB, addr, to string) *Proxy {
 	tb.Helper()
-	c := &Proxy{Addr: addr}
-	ln, err := net.Listen("tcp", c.Addr)
-	Must(tb, err)
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		for {
-			in, err := ln.Accept()
-			if err != nil {
-				return
-			}
-			wg.Go(func() { c.forward(in, to) })
+	c := new(Proxy)
+	c.Scripted = resptest.StartScripted(tb, resptest.Script{Addr: addr, Greet: func(in net.Conn) bool {
+		if c.isCut.Load() {
+			_, _ = io.Copy(io.Discard, in)
+		} else {
+			resptest.Forward(in, in, to)
 		}
-	})
-	tb.Cleanup(func() {
-		_ = ln.Close()
-		c.closeAll()
-		wg.Wait()
-	})
+		return false
+	}})
 	return c
 }
 
-// forward copies data in both directions until either side closes. During a partition it discards all input.
-func (c *Proxy) forward(in net.Conn, to string) {
-	c.keep(in)
-	if c.isCut.Load() {
-		_, _ = io.Copy(io.Discard, in)
-		return
-	}
-	out, err := net.Dial("tcp", to)
-	if err != nil {
-		_ = in.Close()
-		return
-	}
-	c.keep(out)
-	var wg sync.WaitGroup
-	for _, pair := range [][2]net.Conn{{in, out}, {out, in}} {
-		wg.Go(func() {
-			_, _ = io.Copy(pair[0], pair[1])
-			_ = pair[0].Close()
-			_ = pair[1].Close()
-		})
-	}
-	wg.Wait()
-}
-
-func (c *Proxy) keep(conn net.Conn) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.conns = append(c.conns, conn)
-}
-
-func (c *Proxy) closeAll() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, conn := range c.conns {
-		_ = conn.Close()
-	}
-	c.conns = nil
-}
-
-// Cut starts a partition, and closes all connections.
+// Cut starts a partition, during which all input is discarded, and closes all connections.
 func (c *Proxy) Cut() {
 	c.isCut.Store(true)
-	c.closeAll()
+	c.HangUp()
 }
 
 // Heal ends a partition.
 func (c *Proxy) Heal() {
 	c.isCut.Store(false)
-	c.closeAll()
+	c.HangUp()
 }
 
 // Replicated starts a master and its replicas, and waits until they are in sync. The master is first in the result.
 func Replicated(tb testing.TB, replicas int) []*resptest.Server {
 	tb.Helper()
-	fast := []string{"--repl-diskless-sync-delay", "0"}
-	all := []*resptest.Server{resptest.StartRedis(tb, fast...)}
+	all := []*resptest.Server{resptest.StartRedis(tb)}
 	for range replicas {
-		r := resptest.StartRedis(tb, append(fast, "--replicaof", "127.0.0.1", fmt.Sprint(all[0].Port))...)
-		WaitFor(tb, "a replica", func() error {
-			return Lacks(Do(tb, r.Addr, "INFO", "replication").Text(), "master_link_status:up")
-		})
+		r := resptest.StartRedis(tb, "--replicaof", "127.0.0.1", fmt.Sprint(all[0].Port))
+		r.WaitLinked(tb)
 		all = append(all, r)
 	}
 	return all

@@ -96,9 +96,7 @@ func TestNewerEventClasses(t *testing.T) {
 		key := fmt.Sprint("h|", i)
 		for _, channel := range []string{"__subkeyspace@0__:" + key, "__subkeyevent@0__:hset", "__subkeyspaceitem@0__:" + key + "\nf", "__subkeyspaceevent@0__:hset|" + key} {
 			listener := nodetest.DialNode(t, c.Addr(0))
-			if _, err := listener.Do(t.Context(), "SUBSCRIBE", channel); err != nil {
-				t.Fatal(err)
-			}
+			resptest.Do(t, listener, "SUBSCRIBE", channel)
 			nodetest.Do(t, c.Addr(0), "HSET", key, "f", "v")
 			if _, err := listener.Receive(nodetest.Within(t, nodetest.Timeout)); err != nil {
 				t.Fatalf("%q: %v", channel, err)

@@ -65,9 +65,7 @@ func runJobUnderRandomSettings(t *testing.T, random *rand.Rand) {
 	for i, addr := range [2]string{c.Addr(1), plain.Addr} {
 		nodetest.Do(t, addr, "CONFIG", "SET", "notify-keyspace-events", events)
 		subscribers[i] = nodetest.Connect(t, resp.ClientOptions{Addr: addr, Timeout: nodetest.Timeout})
-		if _, err := subscribers[i].Do(t.Context(), "PSUBSCRIBE", "__key*"); err != nil {
-			t.Fatal(err)
-		}
+		resptest.Do(t, subscribers[i], "PSUBSCRIBE", "__key*")
 	}
 	if policy := r.draw("policy at 90% of maxmemory", "", "volatile-lru", "allkeys-lru", "noeviction"); policy != "" {
 		used := resp.ParseInfo(source.Do(t, "INFO", "memory")).Int("used_memory")

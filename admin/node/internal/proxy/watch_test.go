@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
 )
 
 // TestWatchFailsAfterSlotHasReturned covers a key that is created and deleted while its slot is on another group, so that the
@@ -13,9 +14,7 @@ func TestWatchFailsAfterSlotHasReturned(t *testing.T) {
 	addr, run := twoGroups(t)
 	run("CODIS.MIGRATE 0 1023 1")
 	watcher := nodetest.DialNode(t, addr)
-	if _, err := watcher.Do(t.Context(), "WATCH", "k"); err != nil {
-		t.Fatal(err)
-	}
+	resptest.Do(t, watcher, "WATCH", "k")
 	run("CODIS.MIGRATE 0 1023 2")
 	nodetest.Do(t, addr, "SET", "k", "1")
 	nodetest.Do(t, addr, "DEL", "k")

@@ -40,9 +40,7 @@ func TestDivergedReplicaIsNotUsed(t *testing.T) {
 	nodetest.WaitResult(t, replica.Addr, "master_link_status:up", "INFO")
 	nodetest.Do(t, node, "CODIS.GROUP", "ATTACH", "1", replica.Addr)
 	nodetest.WaitGroup(t, c, 0, "the repair", func(g topology.Group) bool { return !g.HasDiverged(replica.Addr) })
-	if got := replica.Do(t, "HGET", "h", "f"); got != "v" {
-		t.Errorf("the repaired replica has %q", got)
-	}
+	replica.Want(t, "v", "HGET", "h", "f")
 	nodetest.WaitResult(t, node, "OK", "SET", "k", "v")
 }
 
