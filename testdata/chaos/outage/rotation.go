@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -19,6 +20,8 @@ import (
 
 // firstSecret is the cluster secret in every node's configuration. Only a machine that loses its disk gets a newer one.
 const firstSecret = "chaos"
+
+var forcedRotation = regexp.MustCompile(`^CODIS\.SECRET ROTATE servers FORCE`)
 
 // newestSecret returns the newest cluster secret that any machine has stored.
 func (m *managed) newestSecret() string {
@@ -59,13 +62,23 @@ func (m *managed) auditRotations(ctx context.Context, old string) []driver.Findi
 		return []driver.Finding{driver.Findingf(Stuck, "%v", err)}
 	}
 	m.rotations++
-	for _, machine := range f.Machines {
-		for _, server := range machine.Servers {
-			if c, err := resp.Dial(ctx, resp.ClientOptions{Addr: server.Addr, Password: old}); err == nil {
-				c.Close()
-				return []driver.Finding{driver.Findingf(OldSecret, "server %s accepts the password from before the rotation", server.Addr)}
+	check := func() error {
+		for _, machine := range f.Machines {
+			for _, server := range machine.Servers {
+				if c, err := resp.Dial(ctx, resp.ClientOptions{Addr: server.Addr, Password: old}); err == nil {
+					c.Close()
+					return fmt.Errorf("server %s accepts the password from before the rotation", server.Addr)
+				}
 			}
 		}
+		return nil
+	}
+	err := check()
+	if err != nil && m.operator.count(forcedRotation) > 0 { // a machine that was skipped changes its password once its node has a lease
+		err = poll(ctx, waitTimeout, check)
+	}
+	if err != nil {
+		return []driver.Finding{driver.Findingf(OldSecret, "%v", err)}
 	}
 	return nil
 }
