@@ -166,6 +166,7 @@ type Ops struct {
 	// progress keeps the reported progress of jobs monotonic.
 	progress progress
 	health   healthCache
+	stops    stopCache
 }
 
 // New returns an Ops, or an error if cfg is invalid.

@@ -21,6 +21,8 @@ type HTTPConfig struct {
 	Gatherer prometheus.Gatherer
 	// Ready reports whether the node can serve requests and, if not, why. It is called concurrently and must not block.
 	Ready func() (ready bool, reason string)
+	// OKToStop serves /ok-to-stop; see Ops.OKToStop.
+	OKToStop func(ctx context.Context, node string) error
 	// Health returns the cluster's health; see Ops.Health.
 	Health func(context.Context) string
 	// API serves /api/ and enforces its own methods and limits. Page serves the dashboard on all unmatched paths.
@@ -37,8 +39,8 @@ const (
 	plainText     = "text/plain; charset=utf-8"
 )
 
-// NewHTTP returns the handler for /healthz, /readyz, /health.svg, /metrics, the API, the dashboard and, if enabled, /debug/pprof.
-// All endpoints except the API accept only GET and HEAD.
+// NewHTTP returns the handler for /healthz, /readyz, /ok-to-stop, /health.svg, /metrics, the API, the dashboard and, if enabled,
+// /debug/pprof. All endpoints except the API accept only GET and HEAD.
 func NewHTTP(cfg HTTPConfig) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", cfg.Page)
@@ -49,6 +51,16 @@ func NewHTTP(cfg HTTPConfig) http.Handler {
 			return
 		}
 		text(http.StatusOK, "ready\n")(w, r)
+	})
+	mux.HandleFunc("/ok-to-stop", func(w http.ResponseWriter, r *http.Request) {
+		switch err := cfg.OKToStop(r.Context(), r.URL.Query().Get("node")); {
+		case errors.Is(err, ErrNoSuchNode):
+			text(http.StatusNotFound, err.Error()+"\n")(w, r)
+		case err != nil:
+			text(http.StatusServiceUnavailable, err.Error()+"\n")(w, r)
+		default:
+			text(http.StatusOK, "ok\n")(w, r)
+		}
 	})
 	mux.HandleFunc("/health.svg", badge(cfg.Health))
 	mux.Handle("/metrics", promhttp.HandlerFor(cfg.Gatherer, promhttp.HandlerOpts{

@@ -69,6 +69,8 @@ type Fleet struct {
 	Activity List[string]  `json:"activity" doc:"What the leader is doing or waiting for"`
 	Blocked  List[string]  `json:"blocked" doc:"What needs an operator"`
 	Machines List[Machine] `json:"machines"`
+
+	StopChecks List[StopCheck] `json:"stop_checks" doc:"One entry per node; empty unless the leader replied"`
 }
 
 // Task is a scaling operation, a rolling restart or the recreation of a lost group.
@@ -115,7 +117,12 @@ func (o *Ops) servers(context.Context, Caller, none) (Fleet, error) {
 	progress, v := o.cfg.Fleet.Progress(), o.cfg.Fleet.View()
 	layout := v.State.Fleet
 	f := Fleet{Live: o.cfg.Store.IsLeader(), Groups: len(v.State.Groups), Replicas: layout.Replicas, Activity: progress.Activity, Blocked: progress.Blocked}
-	f.Settled = f.Live && v.Settled()
+	if f.Live {
+		f.Settled, f.StopChecks = v.Settled(), stopChecks(v, o.cfg.Store.Status())
+		if len(f.Activity)+len(f.Blocked) == 0 {
+			f.Activity = v.Unconfirmed()
+		}
+	}
 	if t := layout.Task; t.Kind != "" {
 		f.Task = &Task{ID: t.ID, Kind: string(t.Kind), State: string(t.State), Reason: Text(t.Reason)}
 	}

@@ -29,7 +29,7 @@ func Commands() []*ucli.Command {
 	server := root.Command("server")
 	server.Subcommands = append(server.Subcommands, serverCommands()...)
 	node := root.Command("node")
-	node.Subcommands = append(node.Subcommands, resetCommand(), reloadCommand())
+	node.Subcommands = append(node.Subcommands, resetCommand(), reloadCommand(), okToStopCommand())
 	for _, c := range root.Subcommands {
 		c.Category = "operations"
 		listSubcommands(c)

@@ -20,6 +20,7 @@ const waitingForLeader = "waiting for a leader"
 func poll[T any](s *session, command string, check func(T) (lines []string, done bool, err error)) ([]byte, error) {
 	op, _, _ := admin.Find(operations(), []string{command})
 	var shown []string
+	var last string
 	for replied := (time.Time{}); ; time.Sleep(followInterval) {
 		var result T
 		text, err := s.queryJSON(op, []string{command}, &result)
@@ -38,8 +39,10 @@ func poll[T any](s *session, command string, check func(T) (lines []string, done
 		if done || err != nil {
 			return text, err
 		}
-		for _, line := range lines {
-			if !slices.Contains(shown, line) {
+		for i, line := range lines {
+			// Repeat a line if the output would otherwise end with one that no longer applies.
+			if !slices.Contains(shown, line) || i == len(lines)-1 && !slices.Contains(lines, last) {
+				last = line
 				s.progress(toCLISyntax(line))
 			}
 		}

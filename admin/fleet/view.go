@@ -238,22 +238,52 @@ func (v View) Drained(node string) bool {
 
 // needed reports whether m's group would have too few ready servers to accept writes if m and all drained nodes were down.
 func (v View) needed(m topology.ManagedServer, drains map[string]topology.Drain) bool {
-	others := 0
+	return v.readyWithout(m, drains) <= v.State.Settings.Int("durability-replicas")
+}
+
+// readyWithout counts the other ready servers of m's group. It omits those on drained nodes, which are about to go down.
+func (v View) readyWithout(m topology.ManagedServer, drains map[string]topology.Drain) (others int) {
 	for _, o := range v.State.Fleet.Servers {
 		if _, drained := drains[o.Node]; !drained && o.ID != m.ID && o.Group == m.Group && o.Active() && v.Condition(o) == plan.Ready {
 			others++
 		}
 	}
-	return others <= v.State.Settings.Int("durability-replicas")
+	return others
+}
+
+// StopRisk returns the reason why a group cannot do without a node's servers now, or "". Unlike Drained, it accepts masters on the
+// node, and a group whose other servers are all ready: waiting cannot improve a layout that has too few replicas.
+func (v View) StopRisk(node string) string {
+	f := v.State.Fleet
+	for _, m := range f.Servers {
+		if m.Node != node || m.Phase != topology.ServerMember {
+			continue
+		}
+		// While the master is in doubt, no replica is ready, and any running server may have the newest data.
+		running := v.Health[m.Addr].State.Alive() || v.Status(m).PID != 0
+		useful := v.Condition(m) == plan.Ready || running && v.problem(v.State.Groups[m.Group]) != ""
+		if others := v.readyWithout(m, f.Drains); useful && v.needed(m, f.Drains) && others < f.Replicas {
+			return fmt.Sprintf("group %d needs its server %s (other servers in sync: %d)", m.Group, m.Addr, others)
+		}
+	}
+	return ""
 }
 
 // Settled reports whether the managed servers match the layout and no task is running.
 func (v View) Settled() bool {
-	pending := func(m topology.ManagedServer) bool {
-		if !m.Active() { // the servers of a removed node are forgotten in the background
-			return v.removed(m.Node) && !v.attached(m)
+	return !v.State.Fleet.Task.Running() && len(v.Unconfirmed()) == 0 && plan.Next(v.cluster()).Converged()
+}
+
+// Unconfirmed describes the conditions of Settled that the planner does not wait for, at most one per node.
+func (v View) Unconfirmed() (lines []string) {
+	for _, m := range v.State.Fleet.Servers {
+		switch status := v.Status(m); {
+		case m.Active() && (status.PID == 0 || status.RunID != v.Health[m.Addr].RunID):
+			lines = append(lines, fmt.Sprintf("waiting for node %s to report that its servers are running", m.Node))
+		case !m.Active() && v.removed(m.Node) && !v.attached(m):
+			lines = append(lines, fmt.Sprintf("dropping the servers of the removed node %s", m.Node))
 		}
-		return v.Status(m).PID == 0 || v.Status(m).RunID != v.Health[m.Addr].RunID
 	}
-	return !v.State.Fleet.Task.Running() && !slices.ContainsFunc(v.State.Fleet.Servers, pending) && plan.Next(v.cluster()).Converged()
+	slices.Sort(lines)
+	return slices.Compact(lines)
 }

@@ -484,7 +484,7 @@ func (n *Node) startHTTP(_ context.Context, p *config.Ports) error {
 		}, func() float64 { return float64(n.certificate.Expires().Unix()) }))
 	}
 	server := admin.StartHTTP(ln, admin.NewHTTP(admin.HTTPConfig{
-		Gatherer: n.metrics, Ready: n.Ready, Health: n.clusterHealth, API: &n.api, Page: page, Pprof: n.Config.Pprof,
+		Gatherer: n.metrics, Ready: n.Ready, OKToStop: n.okToStop, Health: n.clusterHealth, API: &n.api, Page: page, Pprof: n.Config.Pprof,
 	}), n.log)
 	p.HTTP = nil // the server now owns the listener
 	n.onStop("the HTTP listener", server.Close)
@@ -497,6 +497,13 @@ func (n *Node) clusterHealth(ctx context.Context) string {
 		return ops.Health(ctx)
 	}
 	return "down"
+}
+
+func (n *Node) okToStop(ctx context.Context, node string) error {
+	if ops := n.ops.Load(); ops != nil {
+		return ops.OKToStop(ctx, node)
+	}
+	return errors.New("the node is starting")
 }
 
 // startAPI creates the HTTP API and attaches it to the HTTP server.

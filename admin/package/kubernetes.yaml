@@ -1,4 +1,4 @@
-# A complete cluster: three nodes that run their own Valkey servers, and a daily backup. Set both images, then:
+# A complete cluster: three nodes that run their own Valkey servers, and a daily backup. Set the three images, then:
 #   kubectl create secret generic codis --from-literal=secret="$(openssl rand -hex 24)" \
 #     --from-literal=password="$(openssl rand -hex 24)" --from-literal=admin-password="$(openssl rand -hex 24)"
 #   kubectl apply -f kubernetes.yaml
@@ -29,14 +29,63 @@ spec:
     - {name: peer, port: 29000}
     - {name: http, port: 39000}
 ---
+# A pod's readiness controls both its Service and this budget, so the nodes are ready whenever they can serve clients.
+# The guard below is ready only while any node may go down. Otherwise it uses up the budget, which blocks evictions.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: codis
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow # or the unready guard could block the drain of the machine that it waits for
   selector:
-    matchLabels: {app: codis}
+    matchExpressions:
+      - {key: app, operator: In, values: [codis, codis-guard]}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: codis-guard
+spec:
+  replicas: 1
+  strategy: {type: Recreate} # a second ready guard would permit a second eviction
+  selector:
+    matchLabels: {app: codis-guard}
+  template:
+    metadata:
+      labels: {app: codis-guard}
+    spec:
+      terminationGracePeriodSeconds: 1
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: guard
+          image: codis
+          command: [sleep, infinity]
+          env:
+            - {name: CODIS_ADDR, value: "codis:6379"}
+          readinessProbe:
+            exec:
+              command: [sh, -c, 'CODIS_PASSWORD=$(cat /secret/password) exec codis node ok-to-stop --timeout 3s']
+            periodSeconds: 2
+            timeoutSeconds: 4
+            failureThreshold: 1
+          resources:
+            requests: {cpu: 50m, memory: 64Mi}
+            limits: {memory: 128Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: secret, mountPath: /secret, readOnly: true}
+      volumes:
+        - name: secret # unlike a variable, a file follows a change of the password
+          secret: {secretName: codis, items: [{key: password, path: password}]}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -45,7 +94,7 @@ metadata:
 spec:
   serviceName: codis-nodes
   replicas: 3
-  minReadySeconds: 30 # lets replicas catch up between the steps of a rolling update
+  minReadySeconds: 30 # lets replicas catch up before a rolling update takes the next pod out of the Service
   podManagementPolicy: Parallel # after an outage no node is ready until there is a quorum
   selector:
     matchLabels: {app: codis}
@@ -53,7 +102,7 @@ spec:
     metadata:
       labels: {app: codis}
     spec:
-      terminationGracePeriodSeconds: 300
+      terminationGracePeriodSeconds: 86730 # the limits of preStop, and the node's own shutdown
       enableServiceLinks: false # service variables would collide with the node's CODIS_* variables
       securityContext:
         runAsNonRoot: true
@@ -108,12 +157,19 @@ spec:
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             failureThreshold: 6
-          # Let the service stop routing to this pod, and hand over its masters. Then stop the servers cleanly,
-          # even if the handover failed: they would be killed with the container.
+            terminationGracePeriodSeconds: 300
+          # Rolling updates ignore the disruption budget, but wait for this hook, which waits while the cluster needs the pod.
+          # Then let the Service stop routing to the pod, hand over its masters, and stop its servers cleanly, even if
+          # an earlier step failed: they would be killed with the container.
           lifecycle:
             preStop:
               exec:
-                command: [sh, -c, 'sleep 5; timeout 180 codis node drain "$CODIS_ID" --force; codis server stop --timeout 80s']
+                command:
+                  - sh
+                  - -c
+                  - >-
+                    timeout 24h codis node ok-to-stop "$CODIS_ID" --wait --timeout 20s;
+                    sleep 5; timeout 180 codis node drain "$CODIS_ID" --force; codis server stop --timeout 80s
           resources:
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi} # the first codis scale derives maxmemory from this

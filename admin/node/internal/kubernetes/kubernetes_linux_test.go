@@ -75,15 +75,23 @@ type container struct {
 		Name, Value string
 		From        map[string]map[string]string `yaml:"valueFrom"`
 	}
+	ReadinessProbe struct {
+		Exec    struct{ Command []string }
+		HTTPGet struct{ Path string } `yaml:"httpGet"`
+	} `yaml:"readinessProbe"`
 	Lifecycle struct {
 		PreStop struct{ Exec struct{ Command []string } } `yaml:"preStop"`
 	}
 }
 
-// workload is a StatefulSet, a CronJob or one of their templates.
+// workload is an object of the manifest, or one of its templates.
 type workload struct {
-	Kind string
-	Spec struct {
+	Kind     string
+	Metadata struct{ Labels struct{ App string } }
+	Spec     struct {
+		Selector struct {
+			MatchExpressions []struct{ Values []string } `yaml:"matchExpressions"`
+		}
 		Template    *workload
 		JobTemplate *workload `yaml:"jobTemplate"`
 		Containers  []container
@@ -94,7 +102,9 @@ type workload struct {
 type kubelet struct {
 	*testing.T
 	dir, manifest    string
-	node, job        container
+	node, guard, job container
+	budget           workload
+	labels           []string // of the pods of the StatefulSet and the Deployment
 	port, serverPort int
 	processes        *child.Group
 }
@@ -111,7 +121,11 @@ func newKubelet(t *testing.T) *kubelet {
 		}
 		switch w.Kind {
 		case "StatefulSet":
-			k.node = w.Spec.Template.Spec.Containers[0]
+			k.node, k.labels = w.Spec.Template.Spec.Containers[0], append(k.labels, w.Spec.Template.Metadata.Labels.App)
+		case "Deployment":
+			k.guard, k.labels = w.Spec.Template.Spec.Containers[0], append(k.labels, w.Spec.Template.Metadata.Labels.App)
+		case "PodDisruptionBudget":
+			k.budget = w
 		case "CronJob":
 			k.job = w.Spec.JobTemplate.Spec.Template.Spec.Containers[0]
 		}
@@ -132,6 +146,7 @@ func (k *kubelet) volume(pod int) string { return filepath.Join(k.dir, fmt.Sprin
 func (k *kubelet) localize(pod int, text string) string {
 	return strings.NewReplacer(
 		"codis-0.codis-nodes", "127.0.0.20", "codis-1.codis-nodes", "127.0.0.21", "codis-2.codis-nodes", "127.0.0.22",
+		"codis:6379", fmt.Sprint("127.0.0.20:", k.port),
 		"19000", fmt.Sprint(k.port), "29000", fmt.Sprint(k.port+10000), "39000", fmt.Sprint(k.port+20000),
 		"/data", k.volume(pod), "/backups", k.volume(pod), "/secret/", k.dir+"/", "sleep 5", "sleep 0",
 	).Replace(text)
@@ -191,10 +206,10 @@ func (k *kubelet) exec(pod int, script string) string {
 }
 
 // settle waits until all pods have reported, and every server is in sync.
-func (k *kubelet) settle() {
+func (k *kubelet) settle() (f admin.Fleet) {
 	k.Helper()
 	nodetest.WaitFor(k, "the cluster to settle", func() error {
-		var f admin.Fleet
+		f = admin.Fleet{}
 		text := k.exec(0, "sleep 0.2; codis servers --json")
 		if err := json.Unmarshal([]byte(text), &f); err != nil {
 			return err
@@ -205,4 +220,5 @@ func (k *kubelet) settle() {
 		}
 		return nil
 	})
+	return f
 }
