@@ -205,8 +205,8 @@ const (
 var statusColours = map[string]string{
 	"up": green, "ok": green, "ready": green, "done": green, "leader": green,
 	"suspect": yellow, "loading": yellow, "syncing": yellow, "busy": yellow, "warn": yellow, "warning": yellow, "holding": yellow,
-	"migrating": yellow, "paused": yellow, "cancelling": yellow, "degraded": yellow, "not ready": yellow, "unassigned": yellow,
-	"critical": red, "down": red, "denied": red, "fail": red, "failed": red, "alarm": red,
+	"migrating": yellow, "paused": yellow, "blocked": yellow, "cancelling": yellow, "degraded": yellow, "not ready": yellow, "unassigned": yellow,
+	"critical": red, "down": red, "denied": red, "diverged": red, "fail": red, "failed": red, "alarm": red,
 }
 
 // paint colours a cell that holds a known status.
