@@ -50,11 +50,11 @@ func TestSaver(t *testing.T) {
 		v.put(table("2s"))
 		v.put(table("3s"))
 		check("")
-		time.Sleep(saveAfter)
+		time.Sleep(saveAfter) // advances the fake clock to the pending write
 		check("3s")
 		v.put(table("4s"))
 		check("3s")
-		time.Sleep(saveAfter)
+		time.Sleep(saveAfter) // advances the fake clock to the pending write
 		check("4s")
 	})
 }

@@ -18,7 +18,7 @@ import (
 func TestHandshakeWaitsForBusyServer(t *testing.T) {
 	t.Parallel()
 	r, _ := newHalfFake(t, fakeScript{
-		accepted: func(net.Conn) bool { time.Sleep(400 * time.Millisecond); return true },
+		accepted: func(net.Conn) bool { time.Sleep(400 * time.Millisecond); return true }, // busy for longer than the dial timeout
 		command:  func(c net.Conn, _ []string) bool { return say(c, bulk("v")) },
 	})
 	setting(t, r, "backend-dial-timeout", "100ms")
@@ -50,7 +50,7 @@ func TestTLSHandshakeWaitsForBusyServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	fake := startFake(t, fakeScript{accepted: func(c net.Conn) bool {
-		time.Sleep(400 * time.Millisecond)
+		time.Sleep(400 * time.Millisecond) // busy for longer than the dial timeout
 		_, _ = io.Copy(io.Discard, tls.Server(c, &tls.Config{Certificates: []tls.Certificate{cert}}))
 		return false
 	}})

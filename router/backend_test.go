@@ -222,7 +222,7 @@ func TestBackendDiesWhileOpening(t *testing.T) {
 		"extra replies":       func(c net.Conn) bool { return say(c, "+OK\r\n:1\r\n+OK\r\n+OK\r\n") },
 		"never replies": func(c net.Conn) bool {
 			_, _ = c.Read(make([]byte, 1024))
-			time.Sleep(300 * time.Millisecond)
+			time.Sleep(300 * time.Millisecond) // lets requests queue up behind the handshake
 			return false
 		},
 		"refuses CLIENT": func(c net.Conn) bool { return say(c, "-LOADING Redis is loading the dataset in memory\r\n") },

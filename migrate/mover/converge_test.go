@@ -45,7 +45,7 @@ func TestFieldDoesNotExpireOnTarget(t *testing.T) {
 	b.check(b.m.Run(t.Context()))
 	at := time.Now().Add(200 * time.Millisecond)
 	b.do(b.from, "HSET "+b.name+" n 5", fmt.Sprintf("HPEXPIREAT %s %d FIELDS 1 n", b.name, at.UnixMilli()), "HPERSIST "+b.name+" FIELDS 1 n", "HINCRBY "+b.name+" n 1")
-	time.Sleep(time.Until(at))
+	time.Sleep(time.Until(at)) // lets the field's original TTL elapse
 	b.check(b.m.Finish(t.Context(), time.Now().Add(resptest.Patience)))
 	if !maps.Equal(describe(t, b.to), describe(t, b.from)) {
 		t.Error("the copy differs")

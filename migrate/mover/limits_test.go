@@ -55,7 +55,7 @@ func TestSlowRoundsEndEarly(t *testing.T) {
 	m.loop.Explain = func(text string) { reason += text }
 	m.cfg.Wait = func(context.Context, int, int64) error {
 		if rounds++; rounds > 1 {
-			time.Sleep(catchup.SlowRound)
+			time.Sleep(catchup.SlowRound) // simulates a rate limit that makes the round slow
 		}
 		trial.do(trial.from, write)
 		return nil

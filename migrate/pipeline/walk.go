@@ -21,7 +21,7 @@ func (w *Walker) Array() (n int, err error) {
 	return n, nil
 }
 
-// Word reads a bulk string and returns it with its RESP framing. It returns nil for a null.
+// Word reads a bulk string and returns it with its RESP framing, ready for use as an argument. It returns nil for a null.
 func (w *Walker) Word() ([]byte, error) {
 	if IsNull(w.Rest) {
 		w.Rest = w.Rest[bytes.IndexByte(w.Rest, '\n')+1:]

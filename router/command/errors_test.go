@@ -78,14 +78,8 @@ func TestErrorsMatchServer(t *testing.T) {
 }
 
 // rawArguments splits a request at spaces only, so arguments may contain line breaks.
-func rawArguments(line string) (args [][]byte) {
-	for _, word := range strings.Split(strings.TrimRight(line, " "), " ") {
-		if word == `""` {
-			word = ""
-		}
-		args = append(args, []byte(word))
-	}
-	return args
+func rawArguments(line string) [][]byte {
+	return unquoted(strings.Split(strings.TrimRight(line, " "), " "))
 }
 
 // TestRefusalsExplainThemselves checks that the error of every refused command names the command and gives a reason.

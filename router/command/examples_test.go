@@ -32,12 +32,14 @@ func readExamples(tb testing.TB) (examples []example) {
 }
 
 // arguments splits a request at white space. Two double quotes denote an empty argument.
-func arguments(request string) (args [][]byte) {
-	for word := range strings.FieldsSeq(request) {
-		if word == `""` {
-			word = ""
+func arguments(request string) [][]byte { return unquoted(strings.Fields(request)) }
+
+func unquoted(texts []string) (args [][]byte) {
+	for _, arg := range texts {
+		if arg == `""` {
+			arg = ""
 		}
-		args = append(args, []byte(word))
+		args = append(args, []byte(arg))
 	}
 	return args
 }

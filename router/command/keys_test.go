@@ -41,7 +41,7 @@ func TestKeysOfOptions(t *testing.T) {
 		{"store", "SORT k STORE d", []int{1, 3}},
 		{"store and a zero byte", "SORT k STORE\x00x d", []int{1, 3}},
 		{"a zero byte first", "SORT k \x00STORE d", []int{1}},
-		{"longer word", "SORT k STORES d", []int{1}},
+		{"longer option name", "SORT k STORES d", []int{1}},
 		{"store without a key", "SORT k STORE", []int{1}},
 		{"read-only takes no store", "SORT_RO k STORE d", []int{1}},
 		{"after an unknown option", "SORT k FOO STORE d", []int{1}},

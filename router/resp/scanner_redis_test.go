@@ -77,7 +77,7 @@ func TestInlineSplittingMatchesRedis(t *testing.T) {
 	server := resptest.StartRedis(t)
 	r := rand.New(rand.NewPCG(1, 2))
 	pieces := []string{`"`, `'`, `\`, `x`, `4`, `f`, `a`, `n`, ` `, "\t", `\"`, `\'`, `\x41`, "\v", "\r", `" `, `' `, "é"}
-	words, errs := 0, 0
+	echoes, errs := 0, 0
 	for range 1500 {
 		line := "ECHO "
 		for range 1 + r.IntN(8) {
@@ -98,15 +98,15 @@ func TestInlineSplittingMatchesRedis(t *testing.T) {
 			if got := redisEchoes(t, server.Addr, line); got != string(s.Args()[1]) {
 				t.Errorf("%q: got %q, Redis %q", line, s.Args()[1], got)
 			}
-			words++
+			echoes++
 			continue
 		}
 		if got := firstReplyLine(t, server.Addr, line+"\n"); got != want {
 			t.Errorf("%q: got %q, Redis %q", line, want, got)
 		}
 	}
-	if words < 100 || errs < 100 {
-		t.Errorf("only %d words and %d errors were compared", words, errs)
+	if echoes < 100 || errs < 100 {
+		t.Errorf("only %d arguments and %d errors were compared", echoes, errs)
 	}
 }
 

@@ -112,7 +112,7 @@ func TestScannerMemoryFollowsBytes(t *testing.T) {
 		{"512 MB announced", "*1\r\n$536870912\r\nabc"},
 		{"both", "*1048576\r\n$536870912\r\nabc"},
 		{"a line of quotes", strings.Repeat(`"a" `, 15<<10) + "\n"},
-		{"a line of words", strings.Repeat(`a `, 30<<10) + "\n"},
+		{"a line of arguments", strings.Repeat(`a `, 30<<10) + "\n"},
 	}
 	for _, tt := range tests {
 		in := []byte(tt.in)

@@ -142,7 +142,7 @@ func (d *differential) disturb(addr string) {
 		all.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
 				_, _ = operator.Do(ctx, "CODIS.MIGRATE", "0", "1023", fmt.Sprint(1+i%2)) // rejected while the previous job is running
-				time.Sleep(10 * time.Millisecond)
+				time.Sleep(10 * time.Millisecond)                                        // leaves CPU time for the job
 			}
 		})
 	}
