@@ -286,7 +286,7 @@ type none struct{}
 func Operations() []*Operation {
 	var list []*Operation
 	for _, topic := range [][]Operation{infoOperations(), slotOperations(), nodeOperations(), drainOperations(), groupOperations(), keptOperations(), scaleOperations(), serverOperations(), assignOperations(),
-		migrateOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), secretOperations(), historyOperations(), requestOperations(), importOperations(), backupOperations(), helpOperations()} {
+		migrateOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), secretOperations(), historyOperations(), requestOperations(), importOperations(), backupOperations(), restoreOperations(), helpOperations()} {
 		for _, op := range topic {
 			op.Args = operation.ArgsOf(op.Do.Request, nil)
 			list = append(list, &op)

@@ -30,8 +30,11 @@ func (o *Ops) backupAccess(context.Context, Caller, none) (access BackupAccess, 
 	s := o.cfg.Store.State()
 	for _, id := range sortedKeys(s.Groups) {
 		if s.Fleet.Manages(id) {
-			access.Groups, access.Password = append(access.Groups, id), s.Fleet.Password
+			access.Groups = append(access.Groups, id)
 		}
+	}
+	if access.Groups != nil || s.Fleet.Task.Restoring() {
+		access.Password = s.Fleet.Password
 	}
 	return access, nil
 }

@@ -21,7 +21,7 @@ func scaleOperations() []Operation {
 		Examples: []string{"codis scale --groups 3 --replicas 1", "codis scale --groups 6 --dry-run", "codis scale --convert"},
 	}, {
 		Name: "CODIS.SCALE", Sub: "CANCEL", Takes: TakesServers, Do: operation.Change((*Ops).serverCancel),
-		Help: "Cancel the running scale or restart",
+		Help: "Cancel the running scale, restart or restore",
 	}}
 }
 

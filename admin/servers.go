@@ -25,7 +25,7 @@ func serverOperations() []Operation {
 		Examples: []string{"codis server restart --dry-run", "codis server restart"},
 	}, {
 		Name: "CODIS.SERVER", Sub: "CANCEL", HTTP: "cancelTask POST /servers/cancel", Takes: TakesServers, Do: operation.Change((*Ops).serverCancel),
-		Help:     "Cancel the running scale or restart",
+		Help:     "Cancel the running scale, restart or restore",
 		About:    "New groups and migrated slots stay. The previous number of replicas applies again.",
 		Examples: []string{"codis server cancel"},
 	}, {
@@ -73,11 +73,11 @@ type Fleet struct {
 	StopChecks List[StopCheck] `json:"stop_checks" doc:"One entry per node; empty unless the leader replied"`
 }
 
-// Task is a scaling operation, a rolling restart or the recreation of a lost group.
+// Task is a scaling operation, a rolling restart, a restore or the recreation of a lost group.
 type Task struct {
 	operation.Named
 	ID     uint64 `json:"id"`
-	Kind   string `json:"kind" enum:"scale,restart,recreate"`
+	Kind   string `json:"kind" enum:"scale,restart,recreate,restore"`
 	State  string `json:"state" enum:"running,done,cancelled,failed"`
 	Reason Text   `json:"reason"`
 }

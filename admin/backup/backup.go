@@ -1,5 +1,5 @@
 // Package backup saves a point-in-time snapshot of a whole cluster to a directory, verifies such
-// a directory, and restores it onto empty servers. It implements `codis backup` and `codis restore`.
+// a directory, and restores it onto new managed servers or empty external ones. It implements `codis backup` and `codis restore`.
 //
 // It acts as a replica to read a server's data, and as a master to load it. The files are therefore
 // plain RDB files that include expiries, functions and all databases.
@@ -37,9 +37,14 @@ type Config struct {
 	// Groups, if set, makes Restore distribute the slots evenly over these groups instead of the
 	// backup's. Each lists its master and then its replicas.
 	Groups [][]string
+	// GroupCount, Replicas and Databases, if set, make Restore create managed servers with these numbers instead of the backup's.
+	GroupCount, Databases int
+	Replicas              *int
+	// Files holds this machine's TLS files. A restore onto managed servers uses them if it cannot read those of the nodes.
+	Files secure.Files
 	// Auth holds the credentials for external servers.
 	Auth topology.Credentials
-	// Ask sends a command to a node of the cluster and returns the reply as JSON.
+	// Ask sends a command to a node of the cluster and returns the reply as JSON. It must be safe for concurrent use.
 	Ask func(ctx context.Context, command ...string) ([]byte, error)
 	// Report, if set, receives progress and undo instructions. Calls do not overlap.
 	Report func(text string)

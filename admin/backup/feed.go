@@ -24,6 +24,9 @@ const (
 // errUnauthenticated is returned for a connection that does not present the secret.
 var errUnauthenticated = errors.New("unauthenticated connection")
 
+// errNotLoaded is returned when a server disconnects after it has received the file.
+var errNotLoaded = errors.New("the server did not load the file")
+
 // feed is a minimal replication master that serves one full sync to one server.
 type feed struct {
 	listener *net.TCPListener
@@ -103,7 +106,7 @@ func (f *feed) sync(ctx context.Context, conn net.Conn, p payload) error {
 				return err
 			}
 			if _, err := from.next(); err != nil { // REPLCONF ACK follows a successful load
-				return fmt.Errorf("the server did not load the file (%w); see its log: it may lack disk space, databases or a module", err)
+				return fmt.Errorf("%w (%w); see its log: it may lack disk space, databases or a module", errNotLoaded, err)
 			}
 			return nil
 		}

@@ -38,37 +38,41 @@ type resharder struct {
 	libraries  map[string]string
 }
 
-// regroup replaces the groups, slots and files of a backup. The new files are empty until reshard fills them.
-func (b *contents) regroup(groups [][]string) (*resharder, error) {
-	if len(groups) > topology.SlotCount {
-		return nil, fmt.Errorf("%d groups cannot share %d slots", len(groups), topology.SlotCount)
+// regroup replaces the groups, slots and files of a backup. The new groups have no servers, and their files are empty until reshard
+// fills them.
+func (b *contents) regroup(n int) (*resharder, error) {
+	if n > topology.SlotCount {
+		return nil, fmt.Errorf("%d groups cannot share %d slots", n, topology.SlotCount)
 	}
 	r := &resharder{old: b.files, was: owners(b.table.Slots), placement: (&topology.State{Rules: b.table.Rules}).Placement(), libraries: map[string]string{}}
-	b.table.Groups, b.table.Slots = nil, nil
+	b.table.Slots = nil
 	b.table.SecretsLeftOut = slices.DeleteFunc(b.table.SecretsLeftOut, func(s string) bool { return strings.HasPrefix(s, "password of group ") })
-	var rows []map[string]any
+	for i := range n {
+		b.table.Slots = append(b.table.Slots, topology.SlotRange{Start: i * topology.SlotCount / n, End: (i+1)*topology.SlotCount/n - 1, Group: i + 1})
+		r.files = append(r.files, &dataFile{Group: i + 1, Keyspace: audit.Keyspace{}, format: r.old[0].format})
+	}
+	b.files, r.now = r.files, owners(b.table.Slots)
+	return r, nil
+}
+
+// setGroups replaces an export's groups, numbering them from 1. Each lists its master and then its replicas.
+func setGroups(e *admin.Export, groups [][]string) error {
+	var rows []map[string]any // the type of Export.Groups is unexported, so it is set by way of JSON
 	seen := map[string]bool{}
 	for i, addrs := range groups {
 		var servers []map[string]string
 		for _, addr := range addrs {
 			if _, _, err := net.SplitHostPort(addr); err != nil || seen[addr] {
-				return nil, fmt.Errorf("group %d: server %q must be a HOST:PORT that is listed only once", i+1, addr)
+				return fmt.Errorf("group %d: server %q must be a HOST:PORT that is listed only once", i+1, addr)
 			}
 			seen[addr], servers = true, append(servers, map[string]string{"addr": addr})
 		}
 		if servers == nil {
-			return nil, fmt.Errorf("group %d has no server", i+1)
+			return fmt.Errorf("group %d has no server", i+1)
 		}
 		rows = append(rows, map[string]any{"id": i + 1, "master": addrs[0], "servers": servers})
-		b.table.Slots = append(b.table.Slots, topology.SlotRange{Start: i * topology.SlotCount / len(groups), End: (i+1)*topology.SlotCount/len(groups) - 1, Group: i + 1})
-		r.files = append(r.files, &dataFile{Group: i + 1, Keyspace: audit.Keyspace{}, format: r.old[0].format})
 	}
-	b.files, r.now = r.files, owners(b.table.Slots)
-	return r, setGroups(&b.table, rows)
-}
-
-// setGroups sets an export's groups by way of JSON, because their type is unexported.
-func setGroups(e *admin.Export, rows []map[string]any) error {
+	e.Groups = nil
 	text, err := json.Marshal(rows)
 	return errors.Join(err, json.Unmarshal(text, &e.Groups))
 }
@@ -84,6 +88,9 @@ func (r *restorer) reshard(ctx context.Context) error {
 		}
 		_ = os.Remove(f.temporary.Name()) // so that even a killed restore leaves no data behind
 	}
+	if err := stage.flushSynchronously(ctx); err != nil {
+		return err
+	}
 	for _, f := range r.resharder.old {
 		if err := r.step("redistributing "+rdbName(f.Group), func(m *meter) error { return r.split(ctx, stage, f, m) }); err != nil {
 			return fmt.Errorf("redistribute %s: %w", rdbName(f.Group), err)
@@ -96,6 +103,16 @@ func (r *restorer) reshard(ctx context.Context) error {
 		r.backup.warnf("module data outside keys, such as search index definitions, is not restored onto different groups; create it again")
 	}
 	return each(r.loaded, func(s *server) error { return s.recheck(ctx) })
+}
+
+// flushSynchronously makes a server free one file's data before it loads the next, which Valkey does not do by default.
+func (s *server) flushSynchronously(ctx context.Context) error {
+	r, err := s.do(ctx, "CONFIG", "GET", lazyFlush)
+	if err != nil || len(r.Array) != 2 {
+		return err
+	}
+	s.settings[lazyFlush] = r.Array[1].Text()
+	return s.configure(ctx, map[string]string{lazyFlush: "no"})
 }
 
 // split loads one of the backup's files on a server, and distributes its keys and functions.
@@ -156,7 +173,7 @@ func (r *resharder) read(ctx context.Context, s *server) error {
 		}
 	}
 	if orphans > 0 {
-		s.notef("warning: skipped %d keys of %s in slots that its group did not serve; to recover them, restore without --group and run `codis fsck`", orphans, rdbName(s.file.Group))
+		s.notef("warning: skipped %d keys of %s in slots that its group did not serve; to recover them, restore onto the backup's own groups and run `codis fsck`", orphans, rdbName(s.file.Group))
 	}
 	return r.readFunctions(ctx, c)
 }
@@ -197,7 +214,7 @@ func (r *resharder) readFunctions(ctx context.Context, c *pipeline.Conn) error {
 	}
 	for name, code := range libraries {
 		if other, seen := r.libraries[name]; seen && other != code {
-			return fmt.Errorf("function library %q differs between the backup's groups; restore without --group", name)
+			return fmt.Errorf("function library %q differs between the backup's groups; restore onto the backup's own groups", name)
 		}
 		r.libraries[name] = code
 	}

@@ -12,30 +12,42 @@ import (
 	"strings"
 
 	"codis/admin"
+	"codis/migrate/redis"
 	"codis/router/resp"
+	"codis/router/secure"
 )
 
-// Restore loads a backup onto the empty servers of its cluster.json or c.Groups, and creates the
-// groups, slots, settings and users on a cluster without groups. It checks all files and servers
-// first. If it fails or is cancelled before the groups are created, it empties the servers again.
+// Restore loads a backup, and creates its groups, slots, settings and users on a cluster without groups. The servers are those of
+// c.Groups or cluster.json, or new managed ones. It checks all files and servers first. If it fails or is cancelled before the groups
+// are created, it empties or removes the servers again.
 func Restore(ctx context.Context, c Config) ([]string, error) {
 	b, err := c.open(ctx)
 	if err != nil {
 		return nil, err
 	}
-	c.tls = tlsOf(b.table)
 	r := &restorer{Config: c, backup: b}
+	defer r.close()
+	if managed, err := c.wantsManaged(ctx, b); err != nil {
+		return nil, err
+	} else if managed {
+		return restoreManaged(ctx, r)
+	}
 	if len(c.Groups) > 0 {
-		if r.resharder, err = b.regroup(c.Groups); err != nil {
+		if r.resharder, err = b.regroup(len(c.Groups)); err == nil {
+			err = setGroups(&b.table, c.Groups)
+		}
+		if err != nil {
 			return nil, err
 		}
 	}
-	defer r.close()
 	if err := r.step("checking the servers", func(*meter) error { return r.prepare(ctx) }); err != nil {
 		return nil, err
 	}
 	r.reportUndo()
-	if err := r.load(ctx); err != nil {
+	if err = r.load(ctx); err == nil {
+		err = cmp.Or(r.restoreUsers(ctx, b.users), ctx.Err())
+	}
+	if err != nil {
 		if ctx.Err() != nil {
 			err = fmt.Errorf("interrupted: %w", context.Cause(ctx))
 		}
@@ -72,8 +84,44 @@ func (r *restorer) prepare(ctx context.Context) (err error) {
 	if r.document, err = r.importDocument(); err != nil {
 		return err
 	}
+	if r.tls, err = r.externalTLS(ctx, r.backup.table); err != nil {
+		return err
+	}
+	r.list(groupsOf(r.backup.table))
+	if err := each(r.servers, func(s *server) error { return r.checkTLS(ctx, s) }); err != nil {
+		return err
+	}
+	if err := each(r.servers, func(s *server) error { return s.recoverStranded(ctx) }); err != nil {
+		return err
+	}
+	if _, err := r.Ask(ctx, "CODIS.IMPORT", r.document, "DRYRUN"); err != nil {
+		return err
+	}
+	if err := r.check(ctx); err != nil {
+		return fmt.Errorf("%w; nothing was restored", err)
+	}
+	return nil
+}
+
+// checkTLS fails if the backup's TLS settings do not suit a master. The import would fail too, but would suggest changing the
+// cluster's settings, which those of the backup replace.
+func (r *restorer) checkTLS(ctx context.Context, s *server) error {
+	if _, set := r.backup.table.Settings["backend-tls"]; !set || s.master != nil {
+		return nil
+	}
+	_, err := redis.Inspect(ctx, s.target)
+	e, failed := errors.AsType[*redis.Error](err)
+	if !failed || !errors.Is(e, secure.ErrPlain) && !errors.Is(e, secure.ErrSilent) && !errors.Is(e, secure.ErrCertificate) {
+		return nil
+	}
+	e.Hint = "the backup's settings require TLS; if the new servers use none, or other certificates, edit the backend-tls settings in " + r.path(tableFile)
+	return e
+}
+
+// list sets r.servers, masters first. groups is parallel to the backup's files.
+func (r *restorer) list(groups []group) {
 	var masters, replicas []*server
-	for i, g := range groupsOf(r.backup.table) {
+	for i, g := range groups {
 		c, replID := r.Config, make([]byte, 20)
 		c.Auth = cmp.Or(g.Auth, c.Auth)
 		_, _ = rand.Read(replID) // never fails
@@ -84,15 +132,14 @@ func (r *restorer) prepare(ctx context.Context) (err error) {
 		}
 	}
 	r.servers = slices.Concat(masters, replicas)
-	if err := each(r.servers, func(s *server) error { return s.recoverStranded(ctx) }); err != nil {
-		return err
-	}
-	if _, err := r.Ask(ctx, "CODIS.IMPORT", r.document, "DRYRUN"); err != nil {
-		return err
-	}
-	for _, list := range [][]*server{masters, replicas} {
+}
+
+// check checks the masters and then the replicas, and opens a feed for each server that can be loaded.
+func (r *restorer) check(ctx context.Context) (err error) {
+	masters := len(r.backup.files)
+	for _, list := range [][]*server{r.servers[:masters], r.servers[masters:]} {
 		if err := each(list, func(s *server) error { return s.check(ctx) }); err != nil {
-			return fmt.Errorf("%w; nothing was restored", err)
+			return err
 		}
 	}
 	for _, s := range r.servers {
@@ -152,10 +199,7 @@ func (r *restorer) load(ctx context.Context) error {
 		if err := eachUntilError(ctx, r.loaded, func(ctx context.Context, s *server) error { return s.follow(ctx) }); err != nil {
 			return err
 		}
-		if err := r.audit(ctx); err != nil {
-			return err
-		}
-		return cmp.Or(r.restoreUsers(ctx, r.backup.users), ctx.Err())
+		return r.audit(ctx)
 	})
 }
 
@@ -189,11 +233,14 @@ func (r *restorer) commit(ctx context.Context) ([]string, error) {
 	if err := r.audit(ctx); err != nil {
 		return nil, fmt.Errorf("the groups were created, but the final check failed: %w", err)
 	}
-	notes := []string(done.Notes)
+	return slices.Concat(done.Notes, r.notes(), r.backup.warnings), nil
+}
+
+func (r *restorer) notes() (notes []string) {
 	for _, s := range r.servers {
 		notes = append(notes, s.notes...)
 	}
-	return append(notes, r.backup.warnings...), nil
+	return notes
 }
 
 // rollBack empties the servers and adds the outcome to the error that caused it.
@@ -205,5 +252,5 @@ func (r *restorer) rollBack(ctx context.Context, cause error) error {
 	}); err != nil {
 		return fmt.Errorf("%v; the rollback is incomplete: %v", cause, err)
 	}
-	return fmt.Errorf("%w; rolled back: the servers are empty, and the restore can be run again", cause)
+	return withOutcome(cause, "rolled back: the servers are empty, and the restore can be run again")
 }

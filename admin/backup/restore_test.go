@@ -102,3 +102,12 @@ func TestRestoreAfterFailedImport(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoreLeavesServerAtReusedAddressAlone(t *testing.T) {
+	t.Parallel()
+	other := resptest.StartRedis(t)
+	s := &server{target: Config{}.target(other.Addr), managedID: "7100-removed"}
+	if _, err := s.do(t.Context(), "SET", "a", "1"); err == nil || other.Do(t, "DBSIZE") != "0" {
+		t.Errorf("got %v, want the command to be withheld", err)
+	}
+}

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -138,10 +139,17 @@ func (s *saver) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := s.checkSources(ctx); err != nil {
+	var groups []admin.Group
+	if err := s.call(ctx, &groups, "CODIS.GROUPS"); err != nil {
+		return err
+	}
+	if err := s.checkSources(groups); err != nil {
 		return err
 	}
 	s.manifest = manifest{Format: manifestFormat, Created: time.Now().UTC().Truncate(time.Second), Slots: e.Slots, Rules: e.Rules}
+	if s.manifest.layout, err = s.readLayout(ctx, groups); err != nil {
+		return fmt.Errorf("read the server settings: %w", err)
+	}
 	if s.users = nil; hasUsers(e) {
 		if s.users, err = s.Ask(ctx, "CODIS.USERS"); err != nil {
 			return fmt.Errorf("read the users: %w", err)
@@ -166,17 +174,30 @@ func (s *saver) managedAccess(ctx context.Context, e admin.Export) (access admin
 	return access, err
 }
 
+func (s *saver) readLayout(ctx context.Context, groups []admin.Group) (l layout, err error) {
+	for _, snap := range s.snapshots {
+		if n := snap.databases; n > 0 {
+			l.Databases = min(n, cmp.Or(l.Databases, n))
+		}
+	}
+	if !slices.ContainsFunc(groups, func(g admin.Group) bool { return g.Managed }) {
+		return l, nil
+	}
+	var servers admin.Fleet
+	var settings admin.Settings
+	err = cmp.Or(s.call(ctx, &servers, "CODIS.SERVERS"), s.call(ctx, &settings, "CODIS.SERVER.CONFIG", "GET", "*"))
+	l.Managed = &managedLayout{Replicas: servers.Replicas, Settings: map[string]string{}}
+	for _, setting := range settings {
+		if setting.Set || setting.Name == "maxmemory" { // a restore would replace a missing maxmemory with a share of the RAM
+			l.Managed.Settings[setting.Name] = setting.String()
+		}
+	}
+	return l, err
+}
+
 // checkSources checks the source servers against the cluster's records, which reveal problems that a server itself does not: a
 // restarted master that the cluster has not accepted may be empty, and a diverged replica may have reset its error counter.
-func (s *saver) checkSources(ctx context.Context) error {
-	text, err := s.Ask(ctx, "CODIS.GROUPS")
-	if err != nil {
-		return err
-	}
-	var groups []admin.Group
-	if err := json.Unmarshal(text, &groups); err != nil {
-		return err
-	}
+func (s *saver) checkSources(groups []admin.Group) error {
 	recorded := map[string]admin.Server{}
 	for _, g := range groups {
 		for _, server := range g.Servers {

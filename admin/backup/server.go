@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,6 +31,9 @@ type server struct {
 	// replID is shared within a group, so that replicas need only a partial resync.
 	replID []byte
 
+	// managedID is empty for an external server.
+	managedID string
+
 	// The following fields are set by check.
 	facts      redis.Facts
 	before     audit.Sample
@@ -58,6 +62,9 @@ func (s *server) do(ctx context.Context, command ...string) (resp.Reply, error) 
 		return resp.Reply{}, err
 	}
 	defer c.Close()
+	if err := s.identify(ctx, c); err != nil {
+		return resp.Reply{}, err
+	}
 	// An abandoned command could arrive after the rollback, so cancellation waits for the reply.
 	return c.Do(context.WithoutCancel(ctx), command...)
 }
@@ -82,13 +89,9 @@ func (s *server) doWhenLoaded(ctx context.Context, command ...string) (resp.Repl
 // recoverStranded empties a server that a killed restore left configured as its replica. This is safe: the restore's masterauth
 // proves that the server was empty beforehand, and as a replica it has accepted no writes since.
 func (s *server) recoverStranded(ctx context.Context) error {
-	now, err := audit.Take(ctx, s.target)
-	if err != nil || now.Role != redis.RoleReplica {
+	now, stranded := s.stranded(ctx)
+	if !stranded {
 		return nil // server.check reports an unreachable server later
-	}
-	auth, err := s.doWhenLoaded(ctx, "CONFIG", "GET", "masterauth")
-	if err != nil || len(auth.Array) != 2 || !strings.HasPrefix(auth.Array[1].Text(), secretPrefix) {
-		return nil
 	}
 	if conn, err := (&net.Dialer{Timeout: time.Second}).DialContext(ctx, "tcp", now.MasterAddr); err == nil {
 		conn.Close()
@@ -99,7 +102,17 @@ func (s *server) recoverStranded(ctx context.Context) error {
 	return s.reset(ctx)
 }
 
-// check verifies that the server can hold the file, without changing it. Replicas that cannot be
+// stranded reports whether the server is the replica of a restore's feed.
+func (s *server) stranded(ctx context.Context) (audit.Sample, bool) {
+	now, err := audit.Take(ctx, s.target)
+	if err != nil || now.Role != redis.RoleReplica {
+		return now, false
+	}
+	auth, err := s.doWhenLoaded(ctx, "CONFIG", "GET", "masterauth")
+	return now, err == nil && len(auth.Array) == 2 && strings.HasPrefix(auth.Array[1].Text(), secretPrefix)
+}
+
+// check verifies that the server can hold the file, without changing it. External replicas that cannot be
 // attached are left to the import, which reports them.
 func (s *server) check(ctx context.Context) (err error) {
 	s.facts, err = redis.Inspect(ctx, s.target)
@@ -107,12 +120,12 @@ func (s *server) check(ctx context.Context) (err error) {
 		_, err = failover.CheckAttach(failover.Attach{Candidate: s.facts, Master: &s.master.facts, Databases: s.master.facts.Databases})
 	}
 	s.empty = err == nil && s.facts.ClientKeys() == 0 && s.facts.Role == redis.RoleMaster
-	switch {
-	case err != nil && s.master != nil:
+	switch optional := s.master != nil && s.managedID == ""; {
+	case err != nil && optional:
 		return nil
 	case err != nil:
 		return err
-	case s.master == nil && !s.empty:
+	case !optional && !s.empty:
 		return fmt.Errorf("server %s: %w: it is a %v with %d keys, and a restore needs an empty master (REPLICAOF NO ONE and FLUSHALL make it one, deleting its keys)",
 			s.target.Addr, ErrNotEmpty, s.facts.Role, s.facts.ClientKeys())
 	}
@@ -168,11 +181,17 @@ func (s *server) checkFits(ctx context.Context, c *resp.Client) error {
 }
 
 func (s *server) tooSmall(now audit.Sample, need int64) error {
-	return fmt.Errorf("%w: it needs at least %s, so server %s would evict keys (%s); raise its maxmemory", audit.ErrEvicts, bytesize.Format(need), s.target.Addr, now.Limit())
+	fix := "raise its maxmemory"
+	if s.managedID != "" {
+		fix = "pass more --groups, or first run codis server config set maxmemory SIZE"
+	}
+	return fmt.Errorf("%w: it needs at least %s, so server %s would evict keys (%s); %s", audit.ErrEvicts, bytesize.Format(need), s.target.Addr, now.Limit(), fix)
 }
 
 // serveStale must be on to read from a staging server, which has no link to a master.
 const serveStale = "replica-serve-stale-data"
+
+const lazyFlush = "replica-lazy-flush"
 
 func (s *server) saveSettings(ctx context.Context, c *resp.Client) error {
 	names := []string{"masterauth", "masteruser"}
@@ -283,7 +302,7 @@ func (s *server) promote(ctx context.Context) error {
 	}
 	settings := maps.Clone(s.settings)
 	settings["masterauth"] = s.target.Auth.Password
-	return s.configure(ctx, settings)
+	return cmp.Or(s.configure(ctx, settings), s.forgetCluster(ctx))
 }
 
 // follow points a replica at its master.
@@ -293,6 +312,14 @@ func (s *server) follow(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, idleLimit)
 	defer cancel()
+	if original, saved := s.settings[lazyFlush]; saved {
+		if err := s.configure(ctx, map[string]string{lazyFlush: original}); err != nil {
+			return err
+		}
+	}
+	if _, err := s.do(ctx, "PING"); err != nil { // BeginFollow does not identify the server
+		return err
+	}
 	s.rewritten = true
 	_, err := failover.BeginFollow(ctx, failover.FollowRequest{Replica: s.target, Master: s.master.target})
 	return err

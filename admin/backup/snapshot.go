@@ -42,6 +42,8 @@ type snapshot struct {
 	// stream is a replication connection to source.
 	stream *stream.Snapshot
 
+	// databases is the master's number of databases, or 0 if it is unknown.
+	databases   int
 	masterRunID string
 	pauseErr    error // why the master could not pause writes
 	file        dataFile
@@ -57,6 +59,9 @@ func (s *snapshot) open(ctx context.Context, c Config) (err error) {
 	master, err := redis.AskReplication(ctx, s.master)
 	if err != nil {
 		return err
+	}
+	if r, err := s.master.Do(ctx, "CONFIG", "GET", "databases"); err == nil && len(r.Array) == 2 { // CONFIG may be denied
+		s.databases, _ = strconv.Atoi(r.Array[1].Text())
 	}
 	for _, addr := range s.group.Replicas {
 		if s.excluded[addr] != nil {

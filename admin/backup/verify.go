@@ -30,6 +30,21 @@ type manifest struct {
 	Slots       []topology.SlotRange `json:"slots"`
 	Rules       []topology.Rule      `json:"rules,omitempty"`
 	UsersDigest string               `json:"users_digest,omitempty"`
+	layout
+}
+
+// layout holds what a restore needs to create managed servers. Backups of earlier releases have none of it.
+type layout struct {
+	// Databases is the number of databases that clients could use.
+	Databases int `json:"databases,omitempty"`
+	// Managed is nil if the cluster had no managed servers.
+	Managed *managedLayout `json:"managed,omitempty"`
+}
+
+type managedLayout struct {
+	Replicas int `json:"replicas"`
+	// Settings holds the server settings that differ from their defaults, and maxmemory.
+	Settings map[string]string `json:"settings"`
 }
 
 // dataFile describes one group's RDB file.
@@ -69,6 +84,7 @@ type contents struct {
 	table    admin.Export
 	files    []*dataFile // in the order of table.Groups
 	users    []admin.User
+	layout   layout
 	warnings []string
 }
 
@@ -181,6 +197,7 @@ func (b *contents) withoutManifest() {
 
 // match checks that the topology file still has the groups and slots that were backed up.
 func (b *contents) match(m *manifest) error {
+	b.layout = m.layout
 	for _, g := range b.table.Groups {
 		at := slices.IndexFunc(m.Files, func(f *dataFile) bool { return f.Group == g.ID })
 		if at < 0 {

@@ -15,6 +15,7 @@ import (
 	"codis/admin"
 	"codis/migrate/fence"
 	"codis/migrate/rdb"
+	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
 
@@ -41,10 +42,15 @@ func tableOf(groups ...servers) []byte {
 	return fmt.Appendf(nil, `{"codis_export":1,"groups":[%s],"slots":[%s],"secrets_left_out":["user shop"]}`, strings.Join(rows, ","), strings.Join(slots, ","))
 }
 
+var errUnmanaged = &resp.ServerError{Code: "NOSERVER", Text: "NOSERVER the cluster has no managed servers"}
+
 // newConfig scripts the node's replies. The tests in admin/node use real nodes.
 func newConfig(t *testing.T, groups ...servers) Config {
 	replies := map[string]string{"CODIS.JOBS": "[]", "CODIS.GROUPS": "[]", "CODIS.EXPORT": string(tableOf(groups...)), "CODIS.IMPORT": "{}", "CODIS.USERS": `[{"name":"shop","rules":"on +get"}]`}
 	return Config{Dir: filepath.Join(t.TempDir(), "backup"), Ask: func(_ context.Context, command ...string) ([]byte, error) {
+		if command[0] == "CODIS.RESTORE" {
+			return nil, errUnmanaged
+		}
 		return []byte(replies[command[0]]), nil
 	}}
 }

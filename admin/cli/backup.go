@@ -5,12 +5,15 @@ import (
 	"encoding/json"
 	"errors"
 	"strings"
+	"sync"
 
 	ucli "github.com/urfave/cli/v2"
 
 	"codis/admin"
 	"codis/admin/backup"
 	"codis/raftstore/topology"
+	"codis/router/resp"
+	"codis/router/secure"
 )
 
 // backupCommands returns `codis backup` and `codis restore`, which connect to the Redis servers as well as to a node.
@@ -40,13 +43,19 @@ func backupCommands() []*ucli.Command {
 		&ucli.BoolFlag{Name: "verify", Usage: "Check the existing backup in DIR offline instead of creating one"},
 		&ucli.IntFlag{Name: "keep", DefaultText: "off", Usage: "Save to a new, dated subdirectory of DIR, then delete all but this cluster's newest `N` backups there"},
 	}, flags...)
-	restore := command("restore", "Restore a backup onto empty Redis servers and a cluster without groups",
-		"Edit DIR/cluster.json if the server addresses have changed, or name any number of new groups with\n"+
-			"--group, which needs room for a copy of the backup in TMPDIR. Files and servers are checked first,\n"+
-			"and key counts are compared afterwards. A failed or interrupted restore rolls back. The servers\n"+
-			"connect to this process, so run it on a node's host. See codis docs backup.", backup.Restore)
-	restore.Flags = append([]ucli.Flag{&ucli.GenericFlag{Name: "group", Value: new(groupList),
-		Usage: "Restore onto the group `MASTER[,REPLICA...]` instead of the backup's groups; repeat for each group"}}, flags...)
+	restore := command("restore", "Restore a backup onto a cluster without groups",
+		"If the nodes run with --servers, this creates the servers, in the backup's layout by default. For\n"+
+			"external servers, edit their addresses in DIR/cluster.json, or name new groups with --group.\n"+
+			"Changing the groups needs room for a copy of the backup in TMPDIR. Files are checked first, and key\n"+
+			"counts afterwards. A failed or interrupted restore rolls back. This process and the servers must\n"+
+			"be able to connect to each other. See codis docs backup.\n\n"+
+			"Examples:\n  codis restore /backup/monday\n  codis restore /backup/monday --groups 6 --replicas 1", backup.Restore)
+	restore.Flags = append([]ucli.Flag{
+		&ucli.IntFlag{Name: "groups", DefaultText: "as in the backup", Usage: "Create `N` groups of managed servers"},
+		&ucli.IntFlag{Name: "replicas", DefaultText: "as in the backup", Usage: "Create `N` managed replicas per group"},
+		&ucli.IntFlag{Name: "databases", DefaultText: "as in the backup, or 16", Usage: "Give the managed servers `N` databases"},
+		&ucli.GenericFlag{Name: "group", Value: new(groupList), Usage: "Restore onto the external group `MASTER[,REPLICA...]` instead of the backup's groups; repeat for each group"},
+	}, flags...)
 	return []*ucli.Command{save, restore}
 }
 
@@ -72,24 +81,28 @@ func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]
 	if s.c.Bool("verify") {
 		do = backup.Verify
 	}
-	var groups groupList
+	c := backup.Config{
+		Dir: dir, Report: s.progress, Ask: s.asker(), Keep: s.c.Int("keep"), GroupCount: s.c.Int("groups"), Databases: s.c.Int("databases"),
+		Auth:  topology.Credentials{User: s.c.String("server-user"), Password: password},
+		Files: secure.Files{CA: s.c.String("cacert"), Cert: s.c.String("cert"), Key: s.c.String("key")},
+	}
 	if given, ok := s.c.Generic("group").(*groupList); ok {
-		groups = *given
+		c.Groups = *given
+	}
+	if s.c.IsSet("replicas") {
+		c.Replicas = new(s.c.Int("replicas"))
+	}
+	for _, flag := range []struct {
+		name  string
+		least int
+	}{{"groups", 1}, {"replicas", 0}, {"databases", 1}} {
+		if s.c.IsSet(flag.name) && (s.c.Int(flag.name) < flag.least || c.Groups != nil) {
+			return usagef("--%s must be at least %d, and cannot be combined with --group, which names external servers", flag.name, flag.least)
+		}
 	}
 	ctx, stop := Interruptible(s.c.Context)
 	defer stop()
-	notes, err := do(ctx, backup.Config{
-		Report: s.progress, Groups: groups, Keep: s.c.Int("keep"),
-		Dir: dir, Auth: topology.Credentials{User: s.c.String("server-user"), Password: password},
-		Ask: func(ctx context.Context, command ...string) ([]byte, error) {
-			op, _, err := admin.Find(operations(), command)
-			if err != nil {
-				return nil, err
-			}
-			reply, err := s.sendContext(ctx, op, append([]string{"CODIS.JSON"}, command...)...)
-			return reply.Str, err
-		},
-	})
+	notes, err := do(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -98,4 +111,23 @@ func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]
 	}
 	text, err := json.Marshal(admin.Notes{Notes: notes})
 	return errors.Join(err, s.printJSON(text))
+}
+
+// asker returns a backup.Config.Ask that reconnects after a failure, to another node if necessary.
+func (s *session) asker() func(context.Context, ...string) ([]byte, error) {
+	var mu sync.Mutex // guards s.client
+	return func(ctx context.Context, command ...string) ([]byte, error) {
+		op, _, err := admin.Find(operations(), command)
+		if err != nil {
+			return nil, err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		reply, err := s.sendContext(ctx, op, append([]string{"CODIS.JSON"}, command...)...)
+		if err != nil && !errors.As(err, new(*resp.ServerError)) {
+			s.close()
+			s.client = nil
+		}
+		return reply.Str, err
+	}
 }

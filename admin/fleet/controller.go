@@ -70,6 +70,8 @@ type Controller struct {
 	// trial is held while SetConfig tests a setting.
 	trial    sync.Mutex
 	progress atomic.Pointer[Progress]
+	// attended is the time of the last AttendRestore.
+	attended atomic.Pointer[time.Time]
 }
 
 // Progress is the outcome of the last reconciliation round.
@@ -205,6 +207,9 @@ func (t *term) round(leading context.Context, v View) (p Progress) {
 	}
 	if !slices.Equal(t.cfg.Store.State().Fleet.Servers, s.Fleet.Servers) {
 		return Progress{Activity: []string{updating(nil)}}
+	}
+	if s.Fleet.Task.Restoring() {
+		return Progress{Activity: t.restore(ctx, v)}
 	}
 	c := v.cluster()
 	if s.Fleet.Task.Running() && s.Fleet.Task.Kind == topology.TaskRecreate {

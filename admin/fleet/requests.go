@@ -122,7 +122,7 @@ func (v View) Scale(r Scale) (Change, error) {
 		l.Password, l.Databases, l.Task.PriorReplicas = cmp.Or(l.Password, rand.Text()), databases, l.Replicas
 	}
 	if l.Config["maxmemory"] == "" {
-		l = configured(l, topology.SettingSet{Name: "maxmemory", Value: fmt.Sprintf("%dmb", max(1, v.memoryShare()>>20))})
+		l = configured(l, topology.SettingSet{Name: "maxmemory", Value: v.defaultMaxMemory()})
 	}
 	l.Task.Rebalance, l.Task.Separate = r.Groups > 0 || r.Convert, r.Separate
 	if r.Convert && !first && r.Groups == 0 { // after an interrupted conversion, the default would count both the old and the new groups
@@ -182,6 +182,9 @@ func (v View) memoryShare() (least int64) {
 	}
 	return least
 }
+
+// defaultMaxMemory returns memoryShare as the value of a setting.
+func (v View) defaultMaxMemory() string { return fmt.Sprintf("%dmb", max(1, v.memoryShare()>>20)) }
 
 // machineOf returns a name that is equal for nodes on the same machine, which share its memory.
 func machineOf(n topology.Node) string {

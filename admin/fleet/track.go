@@ -128,13 +128,16 @@ func (t *term) abandon(ctx context.Context, v View, m topology.ManagedServer) er
 			failure = failed.err.Error()
 		}
 	}
-	if failure == "" && wanted && up && !drained {
+	if failure == "" && wanted && (up && !drained || f.Task.Restoring()) { // a server that is being loaded outlives its node
 		return nil
 	}
 	if err := t.advance(ctx, m, topology.ServerRetired); err != nil || failure == "" {
 		return err
 	}
 	reason := fmt.Sprintf("server %s failed to start on node %s: %s", m.Addr, m.Node, failure)
+	if f.Task.Restoring() {
+		reason = fmt.Sprintf("server %s on node %s: %s", m.Addr, m.Node, failure)
+	}
 	t.failedStarts[m.Addr] = failedStart{node: m.Node, reason: reason, task: f.Task.ID, at: time.Now()}
 	t.log.Warn("a new server failed", "reason", reason)
 	if f.Task.Running() {

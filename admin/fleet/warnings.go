@@ -58,7 +58,7 @@ func (v View) nodeProblems(id string) (list []warning.Problem) {
 			Remedy: warning.Advise("it may have keys that no other server has; codis kept lists these copies")})
 	}
 	if cause := v.overcommitment(id); cause != "" {
-		size := fmt.Sprintf("%dmb", max(1, v.memoryShare()>>20))
+		size := v.defaultMaxMemory()
 		list = append(list, warning.Problem{Level: warning.LevelNotice, Code: "memory-overcommitted", Subject: warning.Node(id),
 			Cause: cause,
 			Remedy: warning.Advise("lower maxmemory or add nodes").

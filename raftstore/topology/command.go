@@ -125,7 +125,7 @@ var decoders = tableOf(
 	bodyOf[PromotionBegin](), bodyOf[PromotionDone](), bodyOf[PromotionAbandon](), bodyOf[ForkMeasured](), bodyOf[ForkBounded](), bodyOf[GroupNote](),
 	bodyOf[LayoutSet](), bodyOf[ManagedAdd](), bodyOf[ManagedAdvance](), bodyOf[ManagedGroupDel](), bodyOf[ManagedMove](), bodyOf[NodeReset](),
 	bodyOf[ReplicaDiverged](), bodyOf[GroupRollback](), bodyOf[GroupIdentity](),
-	bodyOf[BackupDone](), bodyOf[RotationBegin](), bodyOf[RotationAdvance](),
+	bodyOf[BackupDone](), bodyOf[RestoreDone](), bodyOf[RotationBegin](), bodyOf[RotationAdvance](),
 	bodyOf[JobCreate](), bodyOf[JobSetState](), bodyOf[JobLimit](), bodyOf[JobForce](), bodyOf[JobReport](),
 	bodyOf[SlotsHold](), bodyOf[SlotsMigrate](), bodyOf[SlotsReverse](), bodyOf[SlotsForced](), bodyOf[SlotsRelease](), bodyOf[SlotsDone](), bodyOf[SlotsCleaned](),
 	bodyOf[SlotsCopy](), bodyOf[SlotsCut](), bodyOf[SlotsResume](), bodyOf[SlotsSwitch](),

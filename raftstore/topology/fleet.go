@@ -65,6 +65,8 @@ const (
 	TaskRestart TaskKind = "restart"
 	// TaskRecreate gives an empty master to a group that has lost all of its servers.
 	TaskRecreate TaskKind = "recreate"
+	// TaskRestore runs servers outside any group while a backup is loaded onto them. RestoreDone completes it.
+	TaskRestore TaskKind = "restore"
 )
 
 // Task is an operation and its progress, from which a new leader resumes it.
@@ -89,6 +91,10 @@ type Task struct {
 	// idempotent.
 	Restarting string `json:"restarting,omitempty"`
 	RunID      string `json:"run_id,omitempty"`
+	// Places lists the servers of a restore, each group's master first.
+	Places []Place `json:"places,omitempty"`
+	// Config holds the server settings of a restore. They become part of Layout.Config when it completes.
+	Config map[string]string `json:"config,omitempty"`
 }
 
 // Running reports whether the task is in progress.
@@ -209,9 +215,11 @@ func (l Layout) check() error {
 	if l.Replicas < 0 || l.Replicas >= MaxServers {
 		return refuse(CodeBadArg, "a group has at most %d replicas", MaxServers-1)
 	}
-	for _, name := range slices.Sorted(maps.Keys(l.Config)) {
-		if err := CheckServerSetting(name, l.Config[name]); err != nil {
-			return err
+	for _, config := range []map[string]string{l.Config, l.Task.Config} {
+		for _, name := range slices.Sorted(maps.Keys(config)) {
+			if err := CheckServerSetting(name, config[name]); err != nil {
+				return err
+			}
 		}
 	}
 	if l.Trial != (ConfigTrial{}) {
@@ -228,8 +236,14 @@ type LayoutSet struct {
 }
 
 func (LayoutSet) typeName() string         { return "layout-set" }
-func (LayoutSet) since() Format            { return FleetFormat }
 func (b LayoutSet) describe(*State) string { return b.Note }
+
+func (b LayoutSet) since() Format {
+	if t := b.Layout.Task; t.Kind == TaskRestore || t.Places != nil || t.Config != nil {
+		return RestoreFormat
+	}
+	return FleetFormat
+}
 
 func (b LayoutSet) apply(s *State, _ Command, index uint64) *Error {
 	if b.Layout.Revision != s.Fleet.Revision {
@@ -237,6 +251,9 @@ func (b LayoutSet) apply(s *State, _ Command, index uint64) *Error {
 	}
 	if err := b.Layout.check(); err != nil {
 		return asRefusal(err)
+	}
+	if was, next := s.Fleet.Task, b.Layout.Task; was.Restoring() && (next.ID != was.ID || !next.Running()) {
+		s.Fleet.discardRestore()
 	}
 	s.Fleet.Layout = b.Layout
 	s.Fleet.Revision = index

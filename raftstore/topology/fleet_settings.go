@@ -51,7 +51,7 @@ func CheckServerSetting(name, value string) error {
 func (l Layout) ConfigOf(server string) map[string]string {
 	config := map[string]string{}
 	for _, d := range serverSettings {
-		name, value := d.Name, cmp.Or(l.Config[d.Name], d.Default)
+		name, value := d.Name, cmp.Or(l.Config[d.Name], l.Task.Config[d.Name], d.Default)
 		if l.Trial.Server == server && l.Trial.Name == name {
 			value = l.Trial.Value
 		}

@@ -70,7 +70,7 @@ var definitions = []Setting{
 	{Name: "backend-tls-name", Since: 5, Kind: KindText, Help: "name to verify in server certificates (SNI); empty: the host of each server's address"},
 	{Name: "backend-user", Kind: KindText, Help: "ACL user for the servers of groups without their own credentials; empty: password only"},
 	{Name: "backup-max-age", Since: 6, Kind: KindDuration, Default: "26h", Min: 0, Max: int64(366 * 24 * time.Hour),
-		Help: "age of the last backup that raises a warning and an alert, once there has been a backup; 0: never"},
+		Help: "age of the last backup that raises a warning and an alert, once there has been a backup; 0: never, and no notice without a backup"},
 	{Name: "blocked-max-keys", Since: 5, Kind: KindInt, Default: "1000000", Min: 1, Max: 1 << 30,
 		Help: "maximum keys per node that clients block on (BLPOP and similar), summed over clients; further requests get an error"},
 	{Name: "busy-after", Since: 5, Kind: KindDuration, Default: "15s", Min: int64(500 * time.Millisecond), Max: int64(24 * time.Hour),

@@ -54,6 +54,25 @@ func (f Files) pair() (tls.Certificate, error) {
 	return pair, fmt.Errorf("%w: %s with the key %s: %w", ErrCertificate, f.Cert, f.Key, err)
 }
 
+// CheckServer returns an error unless a client that trusts f.CA accepts f.Cert as a server's certificate, whatever its names.
+func (f Files) CheckServer() error {
+	pair, err := f.pair()
+	if err != nil {
+		return err
+	}
+	options := x509.VerifyOptions{Intermediates: x509.NewCertPool()}
+	if options.Roots, err = f.readCA(); err != nil {
+		return err
+	}
+	for _, der := range pair.Certificate[1:] {
+		if cert, err := x509.ParseCertificate(der); err == nil {
+			options.Intermediates.AddCert(cert)
+		}
+	}
+	_, err = pair.Leaf.Verify(options)
+	return err
+}
+
 // readCA loads the CA file. Without one it returns nil, which selects the system roots.
 func (f Files) readCA() (*x509.CertPool, error) {
 	if f.CA == "" {

@@ -14,9 +14,21 @@ const maxSteps = 50_000
 // the layout does not fit, the error describes the shortage. It does not modify c.
 func Simulate(c Cluster) ([]Step, error) {
 	c = c.recovered()
+	return c.converge()
+}
+
+// Outcome returns the cluster after the steps of Simulate. It does not modify c.
+func Outcome(c Cluster) (Cluster, error) {
+	c = c.recovered()
+	_, err := c.converge()
+	return c, err
+}
+
+// converge applies and returns all steps.
+func (c *Cluster) converge() ([]Step, error) {
 	var steps []Step
 	for len(steps) < maxSteps {
-		round := Next(c)
+		round := Next(*c)
 		if len(round.Steps) == 0 && len(round.NoRoom) > 0 {
 			return steps, errors.New(c.Shortage(round.NoRoom))
 		}

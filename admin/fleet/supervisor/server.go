@@ -82,6 +82,8 @@ func (v *server) check(ctx context.Context) (busy bool) {
 		v.Error, v.backoff = errStopped.Error(), 0
 	case v.cfg.awaitsMove(s, m):
 		// Do not start the server yet: its recorded address may belong to another machine by now.
+	case !running && v.Error != "" && s.Fleet.Task.Restoring():
+		// A restart would clear the error before the leader has seen it, and the server has lost its part of the restore.
 	case !running:
 		// Start a new server only from a current topology. A wiped node replays old ones, which may list a server with data as new.
 		if (current || m.Phase == topology.ServerMember) && time.Since(v.started) >= v.backoff {

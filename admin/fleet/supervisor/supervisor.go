@@ -66,6 +66,8 @@ type Report struct {
 	Port     int     `json:"port"`
 	Memory   int64   `json:"memory"`
 	Release  Release `json:"release,omitempty"`
+	// TLS holds the paths of the node's certificate files.
+	TLS secure.Files `json:"tls,omitzero"`
 	// Problem is why the node cannot start servers.
 	Problem string `json:"problem,omitempty"`
 	// DiskFull is set if the node's servers cannot persist data or finish a full sync for lack of disk space.
@@ -122,7 +124,7 @@ func New(cfg Config) (*Supervisor, error) {
 	}
 	cfg.Logger = cfg.Logger.With("component", "supervisor")
 	return &Supervisor{cfg: cfg, root: root, minFreeDisk: minFreeDisk, report: Report{
-		Node: cfg.Node, Host: cfg.Host, Process: rand.Text(), Capacity: cfg.Capacity, Port: cfg.Port, Memory: machineMemory(), Servers: map[string]Status{},
+		Node: cfg.Node, Host: cfg.Host, Process: rand.Text(), Capacity: cfg.Capacity, Port: cfg.Port, Memory: machineMemory(), TLS: cfg.TLS, Servers: map[string]Status{},
 	}}, Resume(cfg.Dir)
 }
 

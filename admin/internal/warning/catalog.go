@@ -109,7 +109,7 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 }}, {"Managed servers", []Entry{
 	{Code: "automation-blocked", Meaning: "A step keeps failing, or no node has room for a server", Remedy: "Fix the reported cause, or add a node with `--servers`"},
 	{Code: "automation-paused", Meaning: "`server-automation` is `no`. Failover and restarts after a crash continue", Remedy: "Run `codis config set server-automation yes`", Commands: true},
-	{Code: "task-failed", Meaning: "The last scale or restart failed", Remedy: "Fix the cause and repeat the command"},
+	{Code: "task-failed", Meaning: "The last scale, restart or restore failed", Remedy: "Fix the cause and repeat the command"},
 	{Code: "supervisor", Meaning: "A node cannot start servers, such as on a full disk", Remedy: "Fix the reported cause on its machine"},
 	{Code: "server-failed", Meaning: "A server has crashed, cannot start or rejects a setting", Remedy: "Its node retries. If that persists, read the server's log"},
 	{Code: "group-lost", Meaning: "No server of a group has its data", Remedy: "Restore their directories. If no copy exists, run `codis server recreate GROUP --force`", Commands: true},
@@ -131,5 +131,6 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "secret-retired", Meaning: "A node's configuration names a cluster secret from before the last rotation", Remedy: "[Update its `secret-file`](rotation.md#cluster-secret)"},
 	{Code: "old-password", Meaning: "A node accepts an old client or admin password", Remedy: "[Retire it](rotation.md#client-and-admin-passwords) once it is unused"},
 	{Code: "backend-tls-files", Meaning: "A node cannot use its `backend-tls-*` files", Remedy: "Fix the files on that node before it restarts"},
+	{Code: "no-backup", Meaning: "The cluster holds keys, but has never been backed up", Remedy: "Create and schedule a [backup](backup.md). For a cache, set `backup-max-age` to 0"},
 	{Code: "backup-overdue", Meaning: "The last backup is older than `backup-max-age`", Remedy: "Check the backup timer or CronJob"},
 }}}

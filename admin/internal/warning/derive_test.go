@@ -189,3 +189,23 @@ func TestBriefOmitsEvidence(t *testing.T) {
 		t.Errorf("brief %q, text %q", w.Brief(), w.Text)
 	}
 }
+
+func TestClusterWithoutBackupGetsNotice(t *testing.T) {
+	for name, tc := range map[string]struct {
+		change func(*scene)
+		want   bool
+	}{
+		"holds keys":    {func(*scene) {}, true},
+		"empty":         {func(s *scene) { s.server("a:1", func(h *probe.Health) { h.Keys = 0 }) }, false},
+		"backed up":     {func(s *scene) { s.State.Backup.At = s.Now.UnixMilli() }, false},
+		"disabled":      {func(s *scene) { s.State.Settings["backup-max-age"] = "0" }, false},
+		"cannot record": {func(s *scene) { s.State.Format = 5 }, false},
+	} {
+		s := newScene(false)
+		s.State.Format = topology.StateFormat
+		tc.change(s)
+		if list := Derive(s.Observation); strings.Contains(summary(list), "notice no-backup") != tc.want || Health(list) != "ok" {
+			t.Errorf("%s: got %s", name, summary(list))
+		}
+	}
+}

@@ -43,6 +43,8 @@ func (c *collector) assignRemedy() Remedy {
 		empty = empty && known && h.Keys == 0
 	}
 	switch task := c.State.Fleet.Task; {
+	case task.Restoring():
+		return Advise("the running restore assigns the slots; if codis restore was killed, run it again")
 	case task.Running() && task.Rebalance:
 		return Advise("the running scale assigns the slots; CODIS.SERVERS shows its progress")
 	case len(c.State.Groups) == 0:

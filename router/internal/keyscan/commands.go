@@ -26,6 +26,9 @@ type Work func(context.Context) ([]byte, error)
 
 // Prepare parses KEYS, RANDOMKEY, SLOTSINFO, SLOTSSCAN or DBSIZE. It neither blocks nor retains args.
 func (r Reader) Prepare(t *routing.Table, cmd *command.Command, args [][]byte) (Work, error) {
+	if len(t.Owners) == 0 && (cmd.Local == command.LocalKeys || cmd.Local == command.LocalRandomKey) {
+		return nil, r.NoOwner(0) // an empty reply would make a cluster that is being restored look empty
+	}
 	switch cmd.Local {
 	case command.LocalKeys:
 		pattern := string(args[1])

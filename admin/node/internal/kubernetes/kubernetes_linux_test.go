@@ -62,8 +62,7 @@ func TestKubernetesManifest(t *testing.T) {
 	// Follow the manual's steps for restoring the backup into a new managed cluster.
 	backups, _ := filepath.Glob(k.localize(3, "/backups/codis-*"))
 	s := nodetest.NewSite(t, 1)
-	s.Run("restore " + backups[0] + " --group " + resptest.StartRedis(t).Addr)
-	s.Run("scale --convert --groups 1 --replicas 0")
+	s.Run("restore " + backups[0] + " --groups 1 --replicas 0")
 	if got := nodetest.Do(t, s.Addrs(), "DBSIZE").Int; got != 100 {
 		t.Errorf("after the restore: got %d of 100 keys", got)
 	}

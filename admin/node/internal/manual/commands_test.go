@@ -87,7 +87,7 @@ func writeCommands(b *strings.Builder, help string) {
 		if slices.ContainsFunc(op.Args, func(a admin.Arg) bool { return a.Grammar == "FORCE" }) {
 			required = []string{"FORCE"}
 		}
-		if !slices.Contains([]string{"CODIS.BACKUP", "CODIS.PEER", "CODIS.JSON", "CODIS.HELP"}, op.Name) {
+		if !slices.Contains([]string{"CODIS.BACKUP", "CODIS.RESTORE", "CODIS.PEER", "CODIS.JSON", "CODIS.HELP"}, op.Name) {
 			fmt.Fprintf(b, " or `%s`", commandLine(op, required...))
 		}
 		fmt.Fprintf(b, ":\n  %s.", op.Help)
