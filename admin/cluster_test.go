@@ -13,6 +13,7 @@ import (
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 )
 
 // cluster is a simulated three-node cluster with fault injection for its servers.
@@ -87,10 +88,7 @@ func (n *node) send(tb testing.TB, args ...string) resp.Reply {
 		argv = append(argv, []byte(arg))
 	}
 	raw := n.ops.ServeRESP(tb.Context(), "10.0.0.9:5000", argv)
-	reply, size, err := resp.ParseReply(raw)
-	if err != nil || size != len(raw) {
-		tb.Fatalf("%q: the reply is not valid RESP: %q", args, raw)
-	}
+	reply := resptest.Parse(tb, raw)
 	return reply
 }
 

@@ -60,10 +60,7 @@ func runScript(t *testing.T, script string) string {
 		case isCommand && cluster.nodes[node] != nil:
 			out.WriteString(line + "\n")
 			raw := cluster.nodes[node].ops.ServeRESP(t.Context(), "10.0.0.9:5000", split(command))
-			reply, n, err := resp.ParseReply(raw)
-			if err != nil || n != len(raw) {
-				t.Fatalf("%s: the reply is not valid RESP: %q", line, raw)
-			}
+			reply := resptest.Parse(t, raw)
 			render(&out, reply, 0)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 	"codis/raftstore"
 	"codis/raftstore/topology"
 	"codis/router/acl"
-	"codis/router/resp"
+	"codis/router/resp/resptest"
 )
 
 func TestForwardWaitsForLocalApply(t *testing.T) {
@@ -206,9 +206,7 @@ func FuzzServeRESP(f *testing.F) {
 		defer cancel()
 		for _, node := range []string{"n1", "n2"} {
 			raw := c.nodes[node].ops.ServeRESP(ctx, "x", args)
-			if _, n, err := resp.ParseReply(raw); err != nil || n != len(raw) {
-				t.Fatalf("%q: expected exactly one reply: %q", line, raw)
-			}
+			resptest.Parse(t, raw) // must be exactly one reply
 		}
 	})
 }

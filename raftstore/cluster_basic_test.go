@@ -24,9 +24,7 @@ func TestBootstrapAlone(t *testing.T) {
 
 	begin = time.Now()
 	n.open()
-	if got := tableOf(t, n); got != want {
-		t.Errorf("the table at start is not the one from before:\n%s\n%s", got, want)
-	}
+	n.wantTable(want)
 	mustPropose(t, n, group(2))
 	t.Logf("restarted after %s", time.Since(begin))
 }
@@ -161,14 +159,10 @@ func TestRestartInAnyOrder(t *testing.T) {
 	for round, order := range [][]int{{0, 1, 2}, {2, 0, 1}, {1, 2, 0}} {
 		mustPropose(t, nodes[round], setting(round+1))
 		want := sameTables(t, nodes...)
-		for _, n := range nodes {
-			n.kill()
-		}
+		killAll(nodes)
 		for _, i := range order {
 			nodes[i].open()
-			if got := tableOf(t, nodes[i]); got != want {
-				t.Errorf("%s begins with another table", nodes[i].cfg.ID)
-			}
+			nodes[i].wantTable(want)
 		}
 		leaderOf(t, nodes)
 		mustPropose(t, nodes[order[0]], topology.GroupAuth{Group: 1})
@@ -198,9 +192,7 @@ func TestEpochNeverDecreases(t *testing.T) {
 		mustPropose(t, nodes[i%3], setting(i+1))
 	}
 	want := nodes[0].State().Epoch
-	for _, n := range nodes {
-		n.kill()
-	}
+	killAll(nodes)
 	for _, n := range nodes {
 		n.open()
 	}

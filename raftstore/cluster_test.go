@@ -279,9 +279,7 @@ func sameTables(tb testing.TB, nodes ...*node) string {
 	})
 	want := tableOf(tb, nodes[0])
 	for _, n := range nodes {
-		if got := tableOf(tb, n); got != want {
-			tb.Errorf("%s has another table than %s:\n%s\n%s", n.cfg.ID, nodes[0].cfg.ID, got, want)
-		}
+		n.wantTable(want)
 	}
 	return want
 }
@@ -463,5 +461,29 @@ func (n *node) mustRemove(r Removal) {
 	n.tb.Helper()
 	if err := n.RemoveNode(n.tb.Context(), r); err != nil {
 		n.tb.Fatal(err)
+	}
+}
+
+// withDeadFollower starts a cluster and kills one follower.
+func withDeadFollower(t *testing.T, size int) (nodes []*node, leader, dead *node) {
+	t.Helper()
+	nodes = newCluster(t, size)
+	leader = leaderOf(t, nodes)
+	dead = others(nodes, leader)[0]
+	dead.kill()
+	return nodes, leader, dead
+}
+
+func killAll(nodes []*node) {
+	for _, n := range nodes {
+		n.kill()
+	}
+}
+
+// wantTable reports an error unless the node's table is want.
+func (n *node) wantTable(want string) {
+	n.tb.Helper()
+	if got := tableOf(n.tb, n); got != want {
+		n.tb.Errorf("%s has the table\n%s\nwant\n%s", n.cfg.ID, got, want)
 	}
 }

@@ -124,18 +124,14 @@ func TestUnknownEntryStops(t *testing.T) {
 	if !errors.Is(n.Err(), topology.ErrUnknownCommand) || !strings.Contains(n.Err().Error(), "slots-teleport") {
 		t.Errorf("error %v", n.Err())
 	}
-	if got := tableOf(t, n); got != want {
-		t.Error("the table has changed")
-	}
+	n.wantTable(want)
 	if _, err := n.Propose(t.Context(), topology.Command{Body: setting(1)}); !errors.Is(err, topology.ErrUnknownCommand) {
 		t.Errorf("a stopped node takes commands: %v", err)
 	}
 	n.kill()
 	n.open()
 	n.waitFailed()
-	if got := tableOf(t, n); got != want {
-		t.Error("the table has changed after the restart")
-	}
+	n.wantTable(want)
 }
 
 func TestLeaderWithHangingDiskIsReplaced(t *testing.T) {

@@ -194,10 +194,7 @@ func TestJoinResumesAfterCrash(t *testing.T) {
 // TestWipedNodeNeedsNewID checks that a wiped node is refused under its old ID, but can join under a new one at the same addresses.
 func TestWipedNodeNeedsNewID(t *testing.T) {
 	t.Parallel()
-	nodes := newCluster(t, 3)
-	leader := leaderOf(t, nodes)
-	wiped := others(nodes, leader)[0]
-	wiped.kill()
+	nodes, leader, wiped := withDeadFollower(t, 3)
 	fresh := newNode(t, wiped.cfg.ID, leader)
 	fresh.cfg.PeerAddr, fresh.cfg.ClientAdvertise = wiped.cfg.PeerAddr, wiped.cfg.ClientAdvertise
 	if err := fresh.tryOpen(); !errors.Is(err, ErrJoinRefused) {

@@ -44,9 +44,7 @@ func TestLeaderWork(t *testing.T) {
 		})
 		leader.mustTransfer("")
 	}
-	for _, n := range nodes {
-		n.kill()
-	}
+	killAll(nodes)
 	if starts.Load() < 6 || starts.Load() != ends.Load() {
 		t.Errorf("started %d times, ended %d times when all have stopped", starts.Load(), ends.Load())
 	}

@@ -63,10 +63,7 @@ func TestRemoveLeader(t *testing.T) {
 // TestRemovedWhileDown checks that a node learns of its removal when it returns, without triggering an election.
 func TestRemovedWhileDown(t *testing.T) {
 	t.Parallel()
-	nodes := newCluster(t, 3)
-	leader := leaderOf(t, nodes)
-	gone := others(nodes, leader)[0]
-	gone.kill()
+	nodes, leader, gone := withDeadFollower(t, 3)
 	leader.mustRemove(Removal{ID: gone.cfg.ID})
 	rest := others(nodes, gone)
 	resptest.WaitFor(t, "two nodes", func() bool { return settled(rest...) })
@@ -82,10 +79,7 @@ func TestRemovedWhileDown(t *testing.T) {
 // TestReplacedWhileDown is like TestRemovedWhileDown, but another node has taken the ID.
 func TestReplacedWhileDown(t *testing.T) {
 	t.Parallel()
-	nodes := newCluster(t, 3)
-	leader := leaderOf(t, nodes)
-	gone := others(nodes, leader)[0]
-	gone.kill()
+	nodes, leader, gone := withDeadFollower(t, 3)
 	leader.mustRemove(Removal{ID: gone.cfg.ID})
 	successor := newNode(t, gone.cfg.ID, leader).open()
 	now := append(others(nodes, gone), successor)
@@ -225,15 +219,11 @@ func TestCatchUpFromSnapshot(t *testing.T) {
 	want := sameTables(t, nodes...)
 
 	// A restart restores the same table from the snapshot.
-	for _, n := range nodes {
-		n.kill()
-	}
+	killAll(nodes)
 	for _, n := range nodes {
 		fastElections(&n.cfg)
 		n.open()
-		if got := tableOf(t, n); got != want {
-			t.Errorf("%s begins with another table", n.cfg.ID)
-		}
+		n.wantTable(want)
 	}
 	mustPropose(t, joiner, group(1))
 	sameTables(t, nodes...)

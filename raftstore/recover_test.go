@@ -64,9 +64,7 @@ func TestRecover(t *testing.T) {
 			rest := others(nodes, leader)
 			survivor, returning := rest[0], rest[1]
 			epoch := survivor.State().Epoch
-			for _, n := range nodes {
-				n.kill()
-			}
+			killAll(nodes)
 			if err := os.RemoveAll(leader.cfg.Dir); err != nil {
 				t.Fatal(err)
 			}
@@ -123,9 +121,7 @@ func TestRecover(t *testing.T) {
 func TestTwoOldMembersReturn(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
-	for _, n := range nodes {
-		n.kill()
-	}
+	killAll(nodes)
 	mustRecover(t, nodes[0])
 	nodes[0].open()
 	// n2 still has the join address of n1 on its command line.

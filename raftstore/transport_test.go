@@ -93,10 +93,7 @@ func TestLogDoesNotGrowWithoutQuorum(t *testing.T) {
 // TestUnreachableVoterIsNamed checks that a candidate reports the dead voter that it needs for a quorum.
 func TestUnreachableVoterIsNamed(t *testing.T) {
 	t.Parallel()
-	nodes := newCluster(t, 2)
-	leader := leaderOf(t, nodes)
-	follower := others(nodes, leader)[0]
-	follower.kill()
+	_, leader, follower := withDeadFollower(t, 2)
 	resptest.WaitFor(t, "the other one to name it", func() bool {
 		st := leader.Status()
 		return st.Role != RoleLeader && st.Unconfirmed == 0 && len(st.Laggards) == 1 && st.Laggards[0].ID == follower.cfg.ID && st.Laggards[0].Silent

@@ -46,14 +46,10 @@ func TestReleasedDirectories(t *testing.T) {
 	}
 	mustPropose(t, nodes[1], topology.JobSetState{ID: 1875, State: topology.JobRunning})
 	want := sameTables(t, nodes...)
-	for _, n := range nodes {
-		n.kill()
-	}
+	killAll(nodes)
 	for _, n := range nodes {
 		n.open()
-		if got := tableOf(t, n); got != want {
-			t.Errorf("after a restart:\n%s\nbefore:\n%s", got, want)
-		}
+		n.wantTable(want)
 	}
 	resptest.WaitFor(t, "the nodes to be back", func() bool { return settled(nodes...) })
 }

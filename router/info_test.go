@@ -16,15 +16,6 @@ import (
 	"codis/router/resp/resptest"
 )
 
-func containsAll(text string, parts ...string) bool {
-	for _, part := range parts {
-		if !strings.Contains(text, part) {
-			return false
-		}
-	}
-	return true
-}
-
 // infoAdmin replies to every command with a CODIS.INFO text.
 type infoAdmin struct{}
 

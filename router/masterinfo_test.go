@@ -43,7 +43,7 @@ func TestInfoAggregatesMasters(t *testing.T) {
 	if stats["keyspace_hits"] != "4" || stats["keyspace_misses"] != "2" || stats["evicted_keys"] != "0" || stats["expired_keys"] != "0" {
 		t.Errorf("stats: %v", stats)
 	}
-	if got := w.do("CONFIG", "GET", "maxmemory*"); !containsAll(got, "3221225472", "volatile-lru") {
+	if got := w.do("CONFIG", "GET", "maxmemory*"); !resptest.ContainsAll(got, "3221225472", "volatile-lru") {
 		t.Errorf("CONFIG GET: %q", got)
 	}
 }

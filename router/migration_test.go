@@ -250,10 +250,7 @@ func TestOnlyServedKeysCount(t *testing.T) {
 		w.wantReply("*1\r\n*2\r\n:3\r\n:20\r\n", "SLOTSINFO", "3", "1")
 		seen := make(map[string]bool)
 		for cursor, first := "0", true; first || cursor != "0"; first = false {
-			reply, _, err := resp.ParseReply([]byte(w.do("SLOTSSCAN", "3", cursor, "COUNT", "3")))
-			if err != nil {
-				t.Fatal(err)
-			}
+			reply := resptest.Parse(t, w.do("SLOTSSCAN", "3", cursor, "COUNT", "3"))
 			cursor = reply.Array[0].Text()
 			for _, key := range reply.Array[1].Strings() {
 				seen[key] = true

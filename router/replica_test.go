@@ -52,7 +52,7 @@ func newGroup(tb testing.TB, cfg Config, readFrom string, members ...member) *li
 		tb.Fatal(err)
 	}
 	s = apply(tb, s, topology.SlotsAssign{Ranges: plan})
-	v := &live{tb: tb, r: newRouter(tb, cfg, s), state: s}
+	v := startLive(tb, cfg, s)
 	v.r.SetHealth(health)
 	v.set("read-from", readFrom)
 	return v
@@ -230,11 +230,7 @@ func TestRealReplica(t *testing.T) {
 	t.Parallel()
 	master := resptest.StartRedis(t, "--repl-diskless-sync-delay", "0")
 	replica := resptest.StartRedis(t, "--replicaof", "127.0.0.1", strconv.Itoa(master.Port))
-	c := replica.Client(t)
-	resptest.WaitFor(t, "the replica is in sync", func() bool {
-		reply, err := c.Do(t.Context(), "INFO", "replication")
-		return err == nil && resp.ParseInfo(reply.Text())["master_link_status"] == "up"
-	})
+	replica.WaitLinked(t)
 	v := newGroup(t, Config{}, "replica", member{server: master}, member{server: replica, health: &Health{Usable: true}})
 	w := dialWire(t, v.r)
 	for i := range 50 {

@@ -54,7 +54,7 @@ func TestScanSurvivesMigration(t *testing.T) {
 	t.Parallel()
 	servers := []*resptest.Server{resptest.StartRedis(t), resptest.StartRedis(t)}
 	state := newState(t, servers[0].Addr, servers[1].Addr)
-	v := &live{tb: t, r: newRouter(t, Config{}, state), state: state}
+	v := startLive(t, Config{}, state)
 	other := newRouter(t, Config{}, state)
 	nodes := []*resp.Client{dialClient(t, v.r), dialClient(t, other)}
 	const n = 3000

@@ -151,7 +151,7 @@ func TestSlotsScan(t *testing.T) {
 	servers[0].Kill()
 	for _, args := range [][]string{{"SLOTSSCAN", "0", "0"}, {"SLOTSINFO"}} {
 		reply := resptest.Parse(t, w.do(args...))
-		if reply.Err() == nil || !containsAll(reply.Err().Error(), "ERR "+args[0]+": ", servers[0].Addr) {
+		if reply.Err() == nil || !resptest.ContainsAll(reply.Err().Error(), "ERR "+args[0]+": ", servers[0].Addr) {
 			t.Errorf("%q with the server down: got %v", args, reply.Err())
 		}
 	}

@@ -227,6 +227,16 @@ func (c *cluster) mustPromote(p Promote) {
 	}
 }
 
+// wantHistory reports an error for each text that is not in the history.
+func (c *cluster) wantHistory(texts ...string) {
+	c.tb.Helper()
+	for _, text := range texts {
+		if history := c.history(); !strings.Contains(history, text) {
+			c.tb.Errorf("%q is not in the history:\n%s", text, history)
+		}
+	}
+}
+
 // waitAlarm waits for an alarm with the given code.
 func (c *cluster) waitAlarm(code string) Alarm {
 	c.tb.Helper()

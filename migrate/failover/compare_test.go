@@ -44,9 +44,7 @@ func TestPromotionEvictsNoKeys(t *testing.T) {
 	if keys := small.Do(t, "EVAL", "return #redis.call('KEYS','[a-z]*')", "0"); keys != "150" {
 		t.Errorf("%s keys are left; history:\n%s", keys, c.history())
 	}
-	if !strings.Contains(c.history(), "its maxmemory was 4 MB, and is now 0 (no limit)") {
-		t.Errorf("history:\n%s", c.history())
-	}
+	c.wantHistory("its maxmemory was 4 MB, and is now 0 (no limit)")
 }
 
 func TestFailoverPrefersReplicaWithinMaxmemory(t *testing.T) {

@@ -49,11 +49,7 @@ func TestFailoverOfAKilledMaster(t *testing.T) {
 	c.waitFollows(c.first.Addr)
 	c.wait("the fork to be measured", func(g topology.Group) bool { return len(g.Forks) == 0 })
 	c.first.Want(t, "x", "GET", "k")
-	for _, want := range []string{"failover from " + c.first.Addr, "is the master", "without its replication offset"} {
-		if !strings.Contains(c.history(), want) {
-			t.Errorf("%q is not in the history:\n%s", want, c.history())
-		}
-	}
+	c.wantHistory("failover from "+c.first.Addr, "is the master", "without its replication offset")
 }
 
 // TestFailoverOfAHungMaster checks that the unreplicated writes of a suspended master are counted when it returns.
@@ -81,9 +77,7 @@ func TestFailoverOfAHungMaster(t *testing.T) {
 	c.waitFollows(c.first.Addr)
 	c.wait("the fork to be measured", func(g topology.Group) bool { return len(g.Forks) == 0 })
 	want := `bytes of writes: 20 writes, keys "late0" "late1"`
-	if !strings.Contains(c.history(), want) {
-		t.Errorf("%q is not in the history:\n%s", want, c.history())
-	}
+	c.wantHistory(want)
 	if l := c.group().Losses; len(l) != 1 || l[0].From != c.first.Addr || l[0].Bytes < lost || l[0].Bytes > lost+2*slack || l[0].Writes.Writes != 20 || len(l[0].Writes.Keys) != topology.MaxLostKeys {
 		t.Errorf("losses %+v", l)
 	}
@@ -199,11 +193,7 @@ func TestSwitchover(t *testing.T) {
 	// Switch back.
 	c.mustPromote(Promote{Group: 1, Addr: c.first.Addr})
 	c.first.Want(t, "w", "GET", "k")
-	for _, want := range []string{"someone: group 1: switchover", "slots were on hold for"} {
-		if !strings.Contains(c.history(), want) {
-			t.Errorf("%q is not in the history:\n%s", want, c.history())
-		}
-	}
+	c.wantHistory("someone: group 1: switchover", "slots were on hold for")
 }
 
 func TestRefusedSwitchoverChangesNothing(t *testing.T) {

@@ -40,9 +40,7 @@ func TestPromotionAbortsIfCandidateLosesItsData(t *testing.T) {
 	c.wait("the end of the promotion", func(g topology.Group) bool {
 		return g.Promoted != 0 || strings.Contains(c.history(), "is given up")
 	})
-	if !strings.Contains(c.history(), "given up: server "+c.held.addr+": it lost data during the promotion") {
-		t.Errorf("history:\n%s", c.history())
-	}
+	c.wantHistory("given up: server " + c.held.addr + ": it lost data during the promotion")
 }
 
 // TestClockSkewDoesNotBlockFailover uses a last failover that was recorded by a leader whose clock was a day ahead (SAFETY F7).

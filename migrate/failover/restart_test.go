@@ -73,9 +73,7 @@ func TestRestartEmptyAlone(t *testing.T) {
 	if want := mustInspect(t, redis.Target{Addr: c.first.Addr}).RunID; g.Servers[0].RunID != want || g.Master != c.first.Addr {
 		t.Errorf("group %+v, run ID %s", g, want)
 	}
-	if !strings.Contains(c.history(), "with 0 keys where it had 20, and no other server") {
-		t.Errorf("history:\n%s", c.history())
-	}
+	c.wantHistory("with 0 keys where it had 20, and no other server")
 }
 
 // TestEmptyMasterWaitsForDownReplica checks that an empty master is used only on an operator's command while a replica may have the

@@ -49,10 +49,7 @@ func (t *trial) do(s *resptest.Server, commands ...string) resp.Reply {
 func must(tb testing.TB, c *resp.Client, commands ...string) (r resp.Reply) {
 	tb.Helper()
 	for _, command := range commands {
-		var err error
-		if r, err = c.Do(tb.Context(), strings.Fields(command)...); err != nil {
-			tb.Fatalf("%s: %v", command, err)
-		}
+		r = resptest.Do(tb, c, strings.Fields(command)...)
 	}
 	return r
 }

@@ -13,10 +13,7 @@ import (
 // TestLearnedRowsMatchTheTable renames the commands of a recorded server, so that all of them must be learned.
 func TestLearnedRowsMatchTheTable(t *testing.T) {
 	raw := resptest.ReadFile(t, "testdata/command.resp")
-	reply, _, err := resp.ParseReply(raw)
-	if err != nil {
-		t.Fatal(err)
-	}
+	reply := resptest.Parse(t, raw)
 	for _, c := range reply.Array {
 		for _, row := range append([]resp.Reply{c}, c.Array[9].Array...) {
 			row.Array[0].Str = append([]byte("NEW"), row.Array[0].Str...)

@@ -5,7 +5,6 @@ package poll
 import (
 	"bytes"
 	"fmt"
-	"io"
 	"net"
 	"slices"
 	"strconv"
@@ -60,10 +59,7 @@ func TestDivertKeepsOrder(t *testing.T) {
 	for range cap(passed) / 2 { // queue some records before the client reads
 		<-passed
 	}
-	got := make([]byte, len(want))
-	if _, err := io.ReadFull(reader, got); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("the output differs: %v", err)
-	}
+	wantBytes(t, reader, want)
 	wantNoPipes(t, l)
 }
 

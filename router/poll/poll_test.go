@@ -98,16 +98,9 @@ func startLoop(tb testing.TB, h hooks) *Loop {
 // dial connects a client to p on the loop and returns the client's end.
 func dial(tb testing.TB, l *Loop, p *peer) net.Conn {
 	tb.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		tb.Fatal(err)
-	}
+	ln := resptest.Listen(tb, "tcp", "127.0.0.1:0")
 	defer ln.Close()
-	client, err := net.Dial("tcp", ln.Addr().String())
-	if err != nil {
-		tb.Fatal(err)
-	}
-	tb.Cleanup(func() { _ = client.Close() })
+	client := resptest.Dial(tb, "tcp", ln.Addr().String())
 	_ = client.SetDeadline(time.Now().Add(resptest.Patience))
 	served, err := ln.Accept()
 	if err != nil {
@@ -145,13 +138,7 @@ func TestEcho(t *testing.T) {
 	client := dial(t, startLoop(t, hooks{}), p)
 	sent := bytes.Repeat([]byte("0123456789abcdef"), 1<<18) // 4 MB: more than sockets hold
 	go func() { _, _ = client.Write(sent) }()
-	got := make([]byte, len(sent))
-	if _, err := io.ReadFull(client, got); err != nil {
-		t.Fatal(err)
-	}
-	if !bytes.Equal(got, sent) {
-		t.Error("the echo differs")
-	}
+	wantBytes(t, client, sent)
 	_ = client.Close()
 	wantClosed(t, p, io.EOF)
 }
@@ -208,13 +195,7 @@ func TestWriteBothKeepsOrderWhenThePeerDoesNotRead(t *testing.T) {
 	if n := <-unsent; n == 0 {
 		t.Fatal("the kernel took everything: the test is ineffective")
 	}
-	got := make([]byte, want.Len())
-	if _, err := io.ReadFull(client, got); err != nil {
-		t.Fatal(err)
-	}
-	if !bytes.Equal(got, want.Bytes()) {
-		t.Error("bytes are lost or out of order")
-	}
+	wantBytes(t, client, want.Bytes())
 	if n := <-drained; n != 0 {
 		t.Errorf("drained with %d bytes unsent", n)
 	}
@@ -250,13 +231,7 @@ func TestGive(t *testing.T) {
 				t.Fatal("the kernel took everything: the test is ineffective")
 			}
 			if reads {
-				got := make([]byte, want.Len())
-				if _, err := io.ReadFull(client, got); err != nil {
-					t.Fatal(err)
-				}
-				if !bytes.Equal(got, want.Bytes()) {
-					t.Error("bytes are lost or out of order")
-				}
+				wantBytes(t, client, want.Bytes())
 			} else {
 				_ = client.Close()
 			}
@@ -538,5 +513,14 @@ func BenchmarkRoundTrip(b *testing.B) {
 		if _, err := io.ReadFull(client, buf); err != nil {
 			b.Fatal(err)
 		}
+	}
+}
+
+// wantBytes fails unless want is read next.
+func wantBytes(t *testing.T, r io.Reader, want []byte) {
+	t.Helper()
+	got := make([]byte, len(want))
+	if _, err := io.ReadFull(r, got); err != nil || !bytes.Equal(got, want) {
+		t.Fatalf("bytes are lost or out of order: %v", err)
 	}
 }

@@ -20,23 +20,13 @@ var replies = []struct {
 	{"array10", AppendCommandStrings(nil, "a:1", "a:2", "a:3", "a:4", "a:5", "a:6", "a:7", "a:8", "a:9", "a:10"), 1},
 }
 
-func scanReplies(tb testing.TB, s *ReplyScanner, buf []byte) {
-	for len(buf) > 0 {
-		n, err := s.Next(buf)
-		if n == 0 {
-			tb.Fatalf("n = 0, err = %v", err)
-		}
-		buf = buf[n:]
-	}
-}
-
 func BenchmarkReplyScanner(b *testing.B) {
 	for _, r := range replies {
 		b.Run(r.name, func(b *testing.B) {
 			var s ReplyScanner
 			b.ReportAllocs()
 			for b.Loop() {
-				scanReplies(b, &s, r.buf)
+				scanAll(b, &s, r.buf)
 			}
 			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*r.n), "ns/reply")
 		})
@@ -49,7 +39,7 @@ func TestReplyScannerDoesNotAllocate(t *testing.T) {
 		if got := testing.AllocsPerRun(100, func() {
 			s.Next(r.buf[:len(r.buf)-1])
 			s.Reset()
-			scanReplies(t, &s, r.buf)
+			scanAll(t, &s, r.buf)
 		}); got != 0 {
 			t.Errorf("%s: %v allocations", r.name, got)
 		}

@@ -19,7 +19,7 @@ var frames = []struct {
 	{"set64k", AppendCommandStrings(nil, "SET", "key:000000012345", strings.Repeat("x", 64<<10)), 1},
 }
 
-func scanAll(tb testing.TB, s *Scanner, buf []byte) {
+func scanAll(tb testing.TB, s interface{ Next([]byte) (int, error) }, buf []byte) {
 	for len(buf) > 0 {
 		n, err := s.Next(buf)
 		if n == 0 {

@@ -15,10 +15,7 @@ import (
 // sendRaw writes raw input to a new connection.
 func sendRaw(t *testing.T, addr, in string) net.Conn {
 	t.Helper()
-	conn, err := net.Dial("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	conn := resptest.Dial(t, "tcp", addr)
 	conn.SetDeadline(time.Now().Add(resptest.Patience))
 	if _, err := conn.Write([]byte(in)); err != nil {
 		t.Fatal(err)

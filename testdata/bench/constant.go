@@ -35,7 +35,7 @@ func (b *bench) startConstant(ctx context.Context, size int) (target, error) {
 	if err != nil {
 		return target{}, err
 	}
-	return target{name: constant, port: port, proc: p}, lab.WaitListening(ctx, p, address(port))
+	return target{name: constant, port: port, proc: p}, lab.WaitListening(ctx, p, lab.Address(port))
 }
 
 // serveConstant replies to two-argument requests such as GET with a value of size bytes, and to all other requests with OK. It runs

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"sync"
@@ -40,18 +39,11 @@ const (
 	cpuWindow = 10 * time.Second
 )
 
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-}
-
 // cpuPercent returns the share of one core that a process uses during cpuWindow.
 func cpuPercent(ctx context.Context, pid int) (float64, error) {
 	before, err := lab.CPUTime(pid)
 	start := time.Now()
-	sleep(ctx, cpuWindow)
+	lab.Sleep(ctx, cpuWindow)
 	after, errAfter := lab.CPUTime(pid)
 	return 100 * float64(after-before) / float64(time.Since(start)), errors.Join(err, errAfter, ctx.Err())
 }
@@ -110,7 +102,7 @@ func (b *bench) measureControl(ctx context.Context, w controlWorkload, r *report
 	if at < 0 {
 		return errors.New("the cluster has no leader")
 	}
-	sleep(ctx, settleTime)
+	lab.Sleep(ctx, settleTime)
 	used, err := cpuPercent(ctx, nodes[at].PID())
 	if err != nil {
 		return err
@@ -118,7 +110,7 @@ func (b *bench) measureControl(ctx context.Context, w controlWorkload, r *report
 	r.addControl(w.title(), "idle leader CPU %", used, w.maxCPU)
 	if b.pprofOut != "" {
 		url := "http://" + nodes[at].HTTP + "/debug/pprof/profile?seconds=20"
-		if err := errors.Join(os.MkdirAll(b.pprofOut, 0o755), download(ctx, url, filepath.Join(b.pprofOut, w.name()+".pprof"))); err != nil {
+		if err := errors.Join(os.MkdirAll(b.pprofOut, 0o755), download(ctx, url, b.profilePath(w.name()))); err != nil {
 			return err
 		}
 	}

@@ -64,7 +64,7 @@ defaults
 listen redis
   bind %s ssl crt %s
   server one %s
-`, address(port), b.certificate, b.redis[0])
+`, lab.Address(port), b.certificate, b.redis[0])
 	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
 		return target{}, err
 	}
@@ -72,5 +72,5 @@ listen redis
 	if err != nil {
 		return target{}, err
 	}
-	return target{name: haproxy, port: port, proc: p, tls: true}, lab.WaitListening(ctx, p, address(port))
+	return target{name: haproxy, port: port, proc: p, tls: true}, lab.WaitListening(ctx, p, lab.Address(port))
 }

@@ -41,10 +41,8 @@ type target struct {
 	tlsPort int
 }
 
-func (t target) addr() string { return address(t.port) }
+func (t target) addr() string { return lab.Address(t.port) }
 func (t target) pid() int     { return t.proc.PID() }
-
-func address(port int) string { return lab.Address(port) }
 
 // start starts two backends and the selected proxies.
 func (b *bench) start(ctx context.Context) (err error) {
@@ -56,7 +54,7 @@ func (b *bench) start(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		b.redis = append(b.redis, address(port))
+		b.redis = append(b.redis, lab.Address(port))
 		if i == 0 && slices.Contains(b.proxyList(), direct) {
 			b.targets = append(b.targets, target{name: direct, port: port, proc: p})
 		}
@@ -132,7 +130,7 @@ func (b *bench) startTwemproxy(ctx context.Context) (target, error) {
 	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
 		return target{}, err
 	}
-	p, err := b.lab.Launch(ctx, address(port), child.Spec{Name: "nutcracker", Path: b.nutcracker, Args: []string{
+	p, err := b.lab.Launch(ctx, lab.Address(port), child.Spec{Name: "nutcracker", Path: b.nutcracker, Args: []string{
 		"-c", conf, "-s", fmt.Sprint(stats), "-a", "127.0.0.1", "-p", filepath.Join(b.lab.Dir, "nutcracker.pid"),
 	}})
 	if err != nil {

@@ -2,6 +2,7 @@ package resptest
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -39,4 +40,9 @@ func WantError(tb testing.TB, err, kind error, substrings ...string) {
 			tb.Errorf("got error %q, want %q in it", err, w)
 		}
 	}
+}
+
+// ContainsAll reports whether text contains every part.
+func ContainsAll(text string, parts ...string) bool {
+	return !slices.ContainsFunc(parts, func(part string) bool { return !strings.Contains(text, part) })
 }

@@ -19,14 +19,20 @@ func slotOwner(c *nodetest.Cluster, slot int) string {
 	return nodetest.Flat(nodetest.Do(c.TB, c.Addr(0), "CODIS.SLOTS", fmt.Sprint(slot), fmt.Sprint(slot)))
 }
 
+// openTwoGroups opens the dashboard of a cluster with 3000 keys on two groups.
+func openTwoGroups(t *testing.T) (p *page, c *nodetest.Cluster, one, two *resptest.Server) {
+	one, two = resptest.StartRedis(t), resptest.StartRedis(t)
+	c = nodetest.NewCluster(t, 1, []string{one.Addr}, []string{two.Addr})
+	nodetest.FillKeys(t, c.Addr(0), 3000)
+	p = openPage(t, startBrowser(t), c.HTTP(0))
+	p.see("All slots are served")
+	return p, c, one, two
+}
+
 // TestPageMigratesSlots migrates a range with a pause and a resume, rebalances, and migrates a given number of slots.
 func TestPageMigratesSlots(t *testing.T) {
 	t.Parallel()
-	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
-	c := nodetest.NewCluster(t, 1, []string{one.Addr}, []string{two.Addr})
-	nodetest.FillKeys(t, c.Addr(0), 3000)
-	p := openPage(t, startBrowser(t), c.HTTP(0))
-	p.see("All slots are served")
+	p, c, one, two := openTwoGroups(t)
 
 	p.moveFirstSlots()
 	job := p.startJob("65 slots")
@@ -62,11 +68,7 @@ func TestPageMigratesSlots(t *testing.T) {
 // loses the copied keys.
 func TestPageForcesMigration(t *testing.T) {
 	t.Parallel()
-	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
-	c := nodetest.NewCluster(t, 1, []string{one.Addr}, []string{two.Addr})
-	nodetest.FillKeys(t, c.Addr(0), 3000)
-	p := openPage(t, startBrowser(t), c.HTTP(0))
-	p.see("All slots are served")
+	p, c, _, two := openTwoGroups(t)
 	two.Kill()
 	p.see("Some keys are unavailable")
 	p.moveFirstSlots()
@@ -85,8 +87,7 @@ func TestPageForcesMigration(t *testing.T) {
 	two.Restart(t)
 	p.wait("partial progress", fmt.Sprintf(`document.querySelector("#job-%s progress")?.value > 0`, job))
 
-	client := two.Client(t)
-	resptest.Do(t, client, "FLUSHALL")
+	two.Do(t, "FLUSHALL")
 	nodetest.Do(t, c.Addr(0), "CODIS.JOB", job, "LIMIT", "KEYS", "0")
 	p.seeJob(job, "done")
 }

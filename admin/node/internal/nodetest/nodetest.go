@@ -217,14 +217,7 @@ func MakeLeader(tb testing.TB, addr, id string) {
 }
 
 // ContainsAll reports whether text contains every part.
-func ContainsAll(text string, parts []string) bool {
-	for _, part := range parts {
-		if !strings.Contains(text, part) {
-			return false
-		}
-	}
-	return true
-}
+func ContainsAll(text string, parts []string) bool { return resptest.ContainsAll(text, parts...) }
 
 // Lacks returns an error unless text contains every part.
 func Lacks(text string, parts ...string) error {
