@@ -15,6 +15,7 @@ import (
 	"codis/admin/internal/backend"
 	"codis/admin/internal/operation"
 	"codis/raftstore/topology"
+	"codis/router/acl"
 	"codis/router/secure"
 )
 
@@ -78,6 +79,11 @@ func (p RestorePlan) done(s *topology.State, task uint64) topology.RestoreDone {
 
 // check applies the whole restore to a copy of the state, so that it cannot fail for an invalid setting after hours of loading.
 func (p RestorePlan) check(s *topology.State, begin topology.LayoutSet) error {
+	for _, user := range p.Users {
+		if _, err := acl.Parse(user.Name, user.Rules); err != nil || (userSet{Name: user.Name}).Validate() != nil {
+			return operation.BadArg("user %s of the backup has an invalid name or invalid rules", operation.Quote(user.Name))
+		}
+	}
 	done := p.done(s, begin.Layout.Task.ID)
 	for i, id := range p.Groups {
 		done.Groups = append(done.Groups, topology.GroupAdd{ID: id, Servers: []topology.Server{{Addr: fmt.Sprint("planned:", i+1)}}})
@@ -311,7 +317,13 @@ func (o *Ops) restoreCommit(ctx context.Context, who Caller, r restoreCommit) (N
 	for _, id := range sortedKeys(groups) {
 		done.Groups = append(done.Groups, topology.GroupAdd{ID: id, Servers: groups[id].Servers(), Auth: groups[id].Auth})
 	}
-	return Notes{}, o.propose(ctx, who, done)
+	if err := o.propose(ctx, who, done); err != nil {
+		return Notes{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, o.cfg.Timeout)
+	defer cancel()
+	_, _ = o.cfg.Store.Barrier(ctx, o.cfg.Store.State().Epoch) // so that every node serves the data when the command returns
+	return Notes{}, nil
 }
 
 // restoreCancel ends a restore unless it has already ended, and reports whether it is done.

@@ -162,7 +162,9 @@ func TestRestoreRebuildsManagedCluster(t *testing.T) {
 				nodetest.WantText(t, s.Direct(v.Addr, "INFO", "stats").Text(), "sync_full:0")
 			}
 			c := dial(s)
-			wantKeys(t, c, 300, 2)
+			for _, p := range s.Nodes {
+				wantKeys(t, nodetest.DialNode(t, p.Addr), 300, 2)
+			}
 			nodetest.MustDo(t, c, "RENAME", "jobs:a", "jobs:c") // needs the rule, and a replica's acknowledgement
 			nodetest.MustDo(t, c, "SELECT", "9")
 			if ttl := nodetest.MustDo(t, c, "TTL", "expiring").Int; ttl < 5000 {
@@ -189,12 +191,14 @@ const (
 func TestRestoredDataSurvivesImmediatePowerLoss(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
-	dir, s := externalBackup(t, 1, 2000, 10), nodetest.NewSite(t, 1)
+	dir, s := externalBackup(t, 1, 2000, 10), nodetest.NewSite(t, 1, 1)
 	s.Install(slowAOF)
-	nodetest.WantText(t, s.Run("restore "+dir), "the backup has no server settings")
-	s.PowerOff("n1")
-	s.Nodes["n1"].Start(t)
-	nodetest.Retry(t, s.Addrs(), "GET", "key:0")
+	nodetest.WantText(t, s.Run("restore "+dir+" --replicas 1"), "the backup has no server settings")
+	s.PowerOff("n1", "n2")
+	for _, p := range s.Nodes {
+		p.Start(t)
+	}
+	nodetest.Retry(t, s.Nodes["n1"].Addr, "GET", "key:0")
 	wantKeys(t, dial(s), 2000, 0)
 }
 
@@ -261,6 +265,10 @@ func TestManagedRestoreRollsBack(t *testing.T) {
 	nodetest.Must(t, os.CopyFS(damaged, os.DirFS(dir)))
 	nodetest.Must(t, os.Truncate(filepath.Join(damaged, "group-1.rdb"), 1000))
 	s.Refuses("restore "+damaged, "group-1.rdb")
+	nodetest.Must(t, os.Remove(filepath.Join(damaged, "manifest.json")))
+	nodetest.Must(t, os.WriteFile(filepath.Join(damaged, "group-1.rdb"), []byte(nodetest.ReadFile(t, filepath.Join(dir, "group-1.rdb"))), 0o600))
+	nodetest.Must(t, os.WriteFile(filepath.Join(damaged, "users.json"), []byte(`[{"name":"shop","rules":"on #short"}]`), 0o600))
+	s.Refuses("restore "+damaged, "invalid rules")
 	nodetest.Must(t, os.Remove(filepath.Join(damaged, "cluster.json")))
 	s.Refuses("restore "+damaged, "incomplete")
 	s.Refuses("restore "+dir+" --groups 0", "at least 1")

@@ -71,3 +71,17 @@ func TestRestoreBackupOfRelease(t *testing.T) {
 		check(again.Addr, 2)
 	})
 }
+
+func TestRestoreBackupOfReleasedManagedCluster(t *testing.T) {
+	t.Parallel()
+	old, dir := nodetest.NewSiteOf(t, format6.binary(t), 2), t.TempDir()
+	old.Run("scale --groups 2 --replicas 0")
+	nodetest.Do(t, old.Addrs(), "MSET", "a", "1", "b", "2")
+	if out, err := exec.CommandContext(t.Context(), format6.binary(t), "backup", dir, "--addr", old.Addrs()).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	s := nodetest.NewSite(t, 2)
+	nodetest.WantText(t, s.Run("restore "+dir), "groups 2, replicas 0", "the backup has no server settings")
+	nodetest.WantGet(t, s.Addrs(), "a", "1")
+	nodetest.WantGet(t, s.Addrs(), "b", "2")
+}
