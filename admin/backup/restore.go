@@ -17,9 +17,9 @@ import (
 	"codis/router/secure"
 )
 
-// Restore loads a backup, and creates its groups, slots, settings and users on a cluster without groups. The servers are those of
-// c.Groups or cluster.json, or new managed ones. It checks all files and servers first. If it fails or is cancelled before the groups
-// are created, it empties or removes the servers again.
+// Restore loads a backup, and creates its groups, slots, settings and users on a cluster without groups. It uses new managed servers,
+// or the external ones listed in c.Groups or cluster.json. It checks all files and servers first. If it fails or is cancelled before
+// the groups are created, it empties or removes the servers again.
 func Restore(ctx context.Context, c Config) ([]string, error) {
 	b, err := c.open(ctx)
 	if err != nil {

@@ -3,7 +3,7 @@ package topology
 import (
 	"fmt"
 	"maps"
-"slices"
+	"slices"
 )
 
 // RestoreFormat is the format that introduced TaskRestore.

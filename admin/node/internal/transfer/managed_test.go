@@ -18,6 +18,7 @@ import (
 	"codis/admin"
 	"codis/admin/backup"
 	"codis/admin/node/internal/nodetest"
+	"codis/migrate/fence"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
@@ -113,7 +114,7 @@ func TestRestoreRebuildsManagedCluster(t *testing.T) {
 	old.Run("user set shop on >till ~shop:* +@read")
 	old.Run("colocate add jobs --prefix jobs:")
 	for _, v := range nodetest.Attached(old.Settled().Machines...) {
-		if v.Group == 1 && v.Role == "replica" { // leaves a promotion epoch in the data that the new cluster has not reached
+		if v.Group == 1 && v.Role == "replica" { // leaves a promotion epoch in the data
 			nodetest.Promote(t, old.Nodes["n1"].Addr, v.Addr)
 		}
 	}
@@ -160,6 +161,9 @@ func TestRestoreRebuildsManagedCluster(t *testing.T) {
 				nodetest.WantText(t, nodetest.Flat(s.Direct(v.Addr, "CONFIG", "GET", "maxmemory-policy")), "volatile-lru")
 				nodetest.WantText(t, nodetest.Flat(s.Direct(v.Addr, "FUNCTION", "LIST")), "lib")
 				nodetest.WantText(t, s.Direct(v.Addr, "INFO", "stats").Text(), "sync_full:0")
+				if v.Role == "master" && s.Direct(v.Addr, "EXISTS", fence.GroupKey).Int != 0 {
+					t.Errorf("server %s has the old cluster's promotion epoch, which can block a failover", v.Addr)
+				}
 			}
 			c := dial(s)
 			for _, p := range s.Nodes {
