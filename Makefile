@@ -56,9 +56,9 @@ cross: ## Compile for the other systems that the manual names, unoptimized for s
 package: build ## Build a .tar.gz, a .deb and an .rpm in bin/package
 	admin/package/build.sh bin/codis bin/package
 
-package-test: ## Install and upgrade the committed version in a Debian chroot (needs root)
+package-test: ## Test the committed version's packages in a Debian chroot and under systemd-nspawn (needs root)
 	cd admin/package/schema && go run . ../kubernetes.yaml
-	testdata/install.sh debootstrap
+	testdata/install.sh debootstrap systemd-nspawn
 	admin/package/test.sh
 
 demo: build ## Run three nodes and two master-replica groups in the foreground

@@ -2,15 +2,16 @@
 # test.sh makes the packages from a clone, so of what is committed, and tries them on a Debian system in
 # a folder, with processes and a loopback interface of its own: install, run, upgrade from the released
 # commit under load, remove, purge. Needs root, debootstrap, and the history of the repository. No
-# systemd runs there: the script does what the unit says.
+# systemd runs there: the script does what the unit says. boot.sh then tests the units under systemd.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 if [ "${1:-}" != inside ]; then
 	system="$here/../../bin/debian"
-	if [ ! -e "$system/done" ]; then
+	packages=systemd,systemd-sysv,dbus,procps,man-db,redis-server,rpm
+	if ! grep -qsxF $packages "$system/done"; then
 		rm -rf "$system"
-		debootstrap --variant=minbase --include=systemd,procps,man-db,redis-server,rpm bookworm "$system" >&2
-		touch "$system/done"
+		debootstrap --variant=minbase --include=$packages bookworm "$system" >&2
+		echo $packages >"$system/done"
 	fi
 	work=$(mktemp -d)
 	trap 'rm -rf "$work"' EXIT
@@ -29,6 +30,14 @@ if [ "${1:-}" != inside ]; then
 		ip link set lo up
 		mount -t proc proc "$0/proc"
 		exec chroot "$0" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8 sh /test.sh inside' "$root"
+
+	root="$work/booted"
+	cp -a "$system" "$root"
+	cp "$work/root/codis.deb" "$work/clone/admin/docs/configuration.md" "$root"
+	git -C "$work/clone" checkout -q 96f7fd7 # the previous release
+	make -C "$work/clone" package
+	cp "$work"/clone/bin/package/*.deb "$root/released.deb"
+	"$here/boot.sh" "$root"
 	exit
 fi
 
