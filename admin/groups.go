@@ -167,6 +167,8 @@ type Server struct {
 	Evicted   *int64  `json:"evicted_keys" doc:"Keys evicted since the server started"`
 	Error     Text    `json:"error" resp:"-" doc:"Why the state is not up"`
 	Node      string  `json:"node,omitempty" resp:"-" doc:"The node that runs a managed server"`
+
+	CertificateExpiresAt *int64 `json:"certificate_expires_at" resp:"-" doc:"Expiry of the TLS certificate that it last presented, in Unix milliseconds; null without TLS"`
 }
 
 // groups lists all groups in ID order.
@@ -262,6 +264,9 @@ func serverOf(srv topology.Server, g topology.Group, h probe.Health, seen bool) 
 	}
 	if !h.At.IsZero() {
 		s.AgeMS = known(time.Since(h.At).Milliseconds())
+	}
+	if !h.CertificateExpiry.IsZero() {
+		s.CertificateExpiresAt = known(h.CertificateExpiry.UnixMilli())
 	}
 	if h.Syncing {
 		s.SyncRead, s.SyncTotal = &h.SyncRead, orNull(h.SyncTotal)

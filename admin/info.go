@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -86,7 +87,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 		Warnings: Warnings(Observation{
 			State: state, Status: status, Servers: health, Prospects: o.failoverReadiness(state, health), PeerSecret: o.cfg.PeerSecret,
 			Held: o.holds.Observe(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: errorsByNode(o.cfg.TLSErrors),
-			ReloadErrors: errorsByNode(o.cfg.ReloadErrors), Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Secrets: o.secretObservation(), Now: now,
+			ReloadErrors: errorsByNode(o.cfg.ReloadErrors), Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Certificates: o.certificates(status.ID), Secrets: o.secretObservation(), Now: now,
 		}),
 	}
 	v.Backup = orNull(state.Backup)
@@ -159,6 +160,19 @@ func (o *Ops) errors(self string) List[ErrorRate] {
 		}
 	}
 	return SumErrors(lists...)
+}
+
+// certificates returns when the certificates of this node, and of the nodes that report to it, expire.
+func (o *Ops) certificates(self string) map[string]time.Time {
+	figures, all := map[string]Figures{}, map[string]time.Time{}
+	maps.Copy(figures, o.cfg.Reports())
+	figures[self] = o.cfg.Figures()
+	for id, f := range figures {
+		if f.CertificateExpiresAt != nil {
+			all[id] = time.UnixMilli(*f.CertificateExpiresAt)
+		}
+	}
+	return all
 }
 
 func errorsByNode(source func() map[string]string) map[string]string {

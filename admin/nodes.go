@@ -68,6 +68,8 @@ type Figures struct {
 	Clients         *float64 `json:"clients" doc:"Client connections"`
 	MemoryBytes     *float64 `json:"memory_bytes" resp:"memory" doc:"Resident memory of the node"`
 	UptimeSeconds   *float64 `json:"uptime_s" resp:"uptime"`
+
+	CertificateExpiresAt *int64 `json:"certificate_expires_at" resp:"-" doc:"Expiry of its TLS certificate, in Unix milliseconds; null if it has none"`
 	// Errors is a pointer so that Figures stays comparable.
 	Errors *List[ErrorRate] `json:"errors" doc:"Error replies by code, most frequent first"`
 }

@@ -130,9 +130,14 @@ func (n *Node) Stats() admin.Figures {
 		return number(float64(d.Microseconds()))
 	}
 	errors := n.errorRates(f.Errors)
+	var expires *int64
+	if n.certificate != nil {
+		at := n.certificate.Expires().UnixMilli()
+		expires = &at
+	}
 	return admin.Figures{
-		Errors: &errors,
-		Ready:  &ready, OpsPerSecond: &f.OpsPerSecond, ErrorsPerSecond: &f.ErrorsPerSecond,
+		Errors: &errors, CertificateExpiresAt: expires,
+		Ready: &ready, OpsPerSecond: &f.OpsPerSecond, ErrorsPerSecond: &f.ErrorsPerSecond,
 		P50Micros: micros(f.P50), P99Micros: micros(f.P99), Clients: number(float64(f.Clients)),
 		MemoryBytes: number(float64(f.MemoryBytes)), UptimeSeconds: number(f.Uptime.Round(time.Second).Seconds()),
 	}

@@ -130,6 +130,7 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "secret-rejected", Meaning: "Another node rejects the queried node's cluster secret", Remedy: "[Give it the current secret](rotation.md#a-machine-is-down)"},
 	{Code: "secret-retired", Meaning: "A node's configuration names a cluster secret from before the last rotation", Remedy: "[Update its `secret-file`](rotation.md#cluster-secret)"},
 	{Code: "old-password", Meaning: "A node accepts an old client or admin password", Remedy: "[Retire it](rotation.md#client-and-admin-passwords) once it is unused"},
+	{Code: "certificate-expires", Meaning: "The certificate that a node or server presents expires within 14 days", Remedy: "[Renew it](rotation.md#certificates). A server's new certificate is noticed within five minutes"},
 	{Code: "backend-tls-files", Meaning: "A node cannot use its `backend-tls-*` files", Remedy: "Fix the files on that node before it restarts"},
 	{Code: "no-backup", Meaning: "The cluster holds keys, but has never been backed up", Remedy: "Create and schedule a [backup](backup.md). For a cache, set `backup-max-age` to 0"},
 	{Code: "backup-overdue", Meaning: "The last backup is older than `backup-max-age`", Remedy: "Check the backup timer or CronJob"},

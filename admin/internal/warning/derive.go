@@ -31,6 +31,8 @@ type Observation struct {
 	TLSErrors map[string]string
 	// ReloadErrors holds, by node ID, the reason why a node's last reload failed, or "" if it succeeded.
 	ReloadErrors map[string]string
+	// Certificates holds the expiry time of each node's TLS certificate, by node ID.
+	Certificates map[string]time.Time
 	// Fleet holds the warnings about server placement and managed servers.
 	Fleet []Warning
 	// Kept is the number of kept copies, by node ID.
@@ -49,6 +51,7 @@ func Derive(obs Observation) []Warning {
 	c.leases()
 	c.backendTLS()
 	c.reloads()
+	c.certificates()
 	c.protection()
 	c.secrets()
 	c.jobs()

@@ -8,6 +8,7 @@ import { brief, bytes, count, dash, plural, span } from "../format.js";
 import { icon } from "../icons.js";
 import { moveCount } from "../plan.js";
 import { setting, store } from "../store.js";
+import { certificate } from "./certificate.js";
 import { kept, keptCopies } from "./kept.js";
 import { tens, twos } from "./overview.js";
 import { button, callout, card, choice, empty, Filter, groupClass, lamp, may, page, rangeChoice, table, withData } from "../ui.js";
@@ -129,7 +130,7 @@ function servers(g) {
   return table({
     caption: `Servers of group ${g.id}`, rows: g.servers, id: (s) => s.addr, kind: "servers",
     columns: [
-      { label: "Server", wide: true, cell: (s) => [h("code", {}, s.addr), s.version && h("span", { class: "note block" }, `version ${s.version}`)] },
+      { label: "Server", wide: true, cell: (s) => [h("code", {}, s.addr), s.version && h("span", { class: "note block" }, `version ${s.version}`), certificate(s)] },
       { label: "Role", cell: (s) => (s.role === "master" ? h("strong", {}, "master") : s.role) },
       { label: "State", cell: state },
       { label: "Link", cell: (s) => (s.role === "master" || !s.link ? dash : lamp(s.link === "up" ? "ok" : "alarm", s.link)) },
