@@ -10,7 +10,7 @@ if [ "$1" != inside ]; then
 	cat >"$root/etc/systemd/system/boot-test.service" <<-EOF
 		[Unit]
 		After=multi-user.target
-		FailureAction=poweroff
+		FailureAction=poweroff-force
 		[Service]
 		ExecStart=/bin/sh /boot.sh inside
 		StandardOutput=append:/boot-test.log
