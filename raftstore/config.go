@@ -26,6 +26,8 @@ type Config struct {
 	PeerAdvertise, ClientAdvertise, HTTPAdvertise string
 	// Zone and Version describe this node to the others.
 	Zone, Version string
+	// Site is the node's site. If it is empty, a member keeps its recorded site.
+	Site string
 	// Secret is shared by all nodes of the cluster. The caller must ensure that it is empty only on loopback.
 	Secret string
 	// Token is a join token, which a new node without a Secret exchanges for the cluster secret. SecretFile stores that secret,

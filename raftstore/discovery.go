@@ -103,7 +103,9 @@ func (ds *discovery) announceOnce() bool {
 func (ds *discovery) outdated() bool {
 	state := ds.state()
 	known, ok := state.Nodes[ds.self.ID]
-	known.Voter, known.JoinedAt = false, 0
+	if known.Voter, known.JoinedAt = false, 0; ds.self.Site == "" {
+		known.Site = ""
+	}
 	return ok && known != ds.local.described(state.Format)
 }
 

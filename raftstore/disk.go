@@ -21,7 +21,7 @@ import (
 
 // phase is the membership state of a data directory.
 //
-//	(empty) --no Join--> bootstrapping --> member --> removed
+//	(empty) --no Join--> bootstrapping --> member --> removed or superseded
 //	(empty) --Join-----> joining ---------> member, or bootstrapping with BootstrapExpect
 type phase string
 
@@ -34,6 +34,8 @@ const (
 	phaseMember phase = "member"
 	// phaseRemoved means that the node was removed, or that its cluster was recovered without it. It can rejoin after a reset.
 	phaseRemoved phase = "removed"
+	// phaseSuperseded is like phaseRemoved in a cluster with sites, where Open resets the node itself.
+	phaseSuperseded phase = "superseded"
 )
 
 // identity records the node and cluster that a directory belongs to.
@@ -45,6 +47,8 @@ type identity struct {
 	Phase       phase  `json:"phase"`
 	// Recovering is the new cluster ID while a quorum recovery is in progress.
 	Recovering string `json:"recovering,omitempty"`
+	// Takeover names the operator who has made this node recover the cluster at its site, until that is done.
+	Takeover string `json:"takeover,omitempty"`
 	// Starts is the number of times the directory has been opened.
 	Starts uint64 `json:"starts"`
 }

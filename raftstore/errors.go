@@ -17,6 +17,8 @@ var (
 	ErrRemoved = errors.New("this node was removed from the cluster")
 	// ErrLeftBehind is returned when the cluster was recovered without this node.
 	ErrLeftBehind = errors.New("the cluster was recovered without this node")
+	// ErrRestart is the cause of Store.Failed when a site takes over. The caller must close the store and open it again.
+	ErrRestart = errors.New("a site is taking over, so this node restarts")
 	// ErrCopy is returned when another process runs with a copy of this node's
 	// directory.
 	ErrCopy = errors.New("another process is running with a copy of this directory")

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,7 +39,9 @@ func (jn *joiner) checkJoin(ctx context.Context) error {
 			switch found, err := jn.peers.lookUp(ctx, addr); {
 			case err != nil, found.cluster == jn.local.current().ClusterID:
 			case peer.RecoveredFrom(found.cluster, jn.local.current().ClusterID):
-				errs[i] = jn.local.checkCluster(addr, found.cluster)
+				if jn.local.state().Sites.Primary == "" { // otherwise the first authenticated contact makes it rejoin; see supersede
+					errs[i] = jn.local.checkCluster(addr, found.cluster)
+				}
 			default:
 				jn.log.Warn("ignoring a join address that leads to another cluster; that node may have lost its directory",
 					"address", addr, "its_cluster", found.cluster, "cluster", jn.local.current().ClusterID)
@@ -160,7 +163,14 @@ func (jn *joiner) requestJoin(ctx context.Context, through contact) ([]topology.
 		return nil, err
 	}
 	defer c.Close()
-	required, err := requiredBy(ctx, c, through)
+	var status peerStatus
+	if err := callOn(ctx, c, &status, "STATUS"); err != nil {
+		return nil, err
+	}
+	if jn.cfg.Site != "" && status.Format < int(topology.SiteFormat) { // an older leader would ignore the label and make this node a voter
+		return nil, fmt.Errorf("%w: --site needs storage format %d; upgrade all nodes of the cluster first", ErrJoinRefused, topology.SiteFormat)
+	}
+	required, err := requiredBy(ctx, status, through)
 	if err != nil {
 		return nil, err
 	}
@@ -175,6 +185,9 @@ func (jn *joiner) requestJoin(ctx context.Context, through contact) ([]topology.
 	if former := jn.local.former; former != nil {
 		request.Rejoins, request.Replaces = true, former.Incarnations
 		request.Unnamed = request.Unnamed && former.NodeID == ""
+		if former.Site != topology.DefaultSite { // that site may have been renamed
+			request.Site = cmp.Or(request.Site, former.Site)
+		}
 	}
 	var nodes []topology.Node
 	err = callOn(ctx, c, &nodes, "JOIN", encodeMessage(request))

@@ -77,7 +77,9 @@ func (ld *leadership) lead(ctx context.Context) {
 			if err == nil {
 				err = ld.openLedger(ctx, term)
 			}
-			ready = err == nil
+			if ready = err == nil; ready {
+				work.Go(func() { ld.callFormer(ctx) })
+			}
 		}
 		if ready && !working {
 			working = ld.startWork(ctx, &work)
@@ -138,13 +140,17 @@ func (ld *leadership) reconcile(ctx context.Context) error {
 		if err := future.Error(); err != nil {
 			return fmt.Errorf("raft configuration: %w", err)
 		}
-		nodes, servers := ld.state().Nodes, future.Configuration().Servers
+		state := ld.state()
+		nodes, primary, servers := state.Nodes, state.Sites.Primary, future.Configuration().Servers
 		change, ok := nextChange(ld.self.ID, nodes, servers)
 		if !ok {
-			change, ok = ld.liveness(ld.state()).replaceable(nodes, servers)
+			change, ok = ld.liveness(ld.state()).replaceable(atSite(nodes, primary), servers)
 		}
 		if !ok {
-			change, ok = ld.findPromotion(ctx, promotable(nodes, servers))
+			change, ok = ld.findPromotion(ctx, promotable(atSite(nodes, primary), servers))
+		}
+		if !ok {
+			change, ok = vacate(ld.self.ID, primary, nodes)
 		}
 		if !ok {
 			return nil
@@ -171,6 +177,8 @@ func (ld *leadership) applyChange(ctx context.Context, c change) error {
 		return ld.await(ctx, ld.raft.AddVoter(id, addr, 0, 0))
 	case demote:
 		return ld.await(ctx, ld.raft.DemoteVoter(id, 0, 0))
+	case transfer:
+		return ld.handOver(ctx, c.id)
 	case recordVoter:
 		return ld.commitOwn(ctx, topology.NodeSetVoter{ID: c.id, Voter: true})
 	case recordLearner:

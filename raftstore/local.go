@@ -41,7 +41,7 @@ func (ln *localNode) checkRunning() error {
 func (ln *localNode) setPhase(p phase) error {
 	ln.mu.Lock()
 	defer ln.mu.Unlock()
-	if ln.identity.Phase == p || ln.identity.Phase == phaseRemoved { // removal is final, even if a stale table still lists this node
+	if ln.identity.Phase == p || ln.identity.Phase == phaseRemoved || ln.identity.Phase == phaseSuperseded { // removal is final, even if a stale table still lists this node
 		return nil
 	}
 	next := ln.identity
@@ -159,14 +159,20 @@ func (ln *localNode) checkCluster(addr, cluster string) error {
 
 // setCluster stores the ID of the cluster that this node is joining or bootstrapping. A cluster to join must have been
 // authenticated.
-func (ln *localNode) setCluster(id string, p phase) error {
+func (ln *localNode) setCluster(cluster string, p phase) error {
+	return ln.changeIdentity(func(id *identity) {
+		if id.ClusterID = cluster; id.Phase == phaseJoining { // an earlier attempt may have succeeded meanwhile
+			id.Phase = p
+		}
+	})
+}
+
+// changeIdentity stores a modified identity.
+func (ln *localNode) changeIdentity(change func(*identity)) error {
 	ln.mu.Lock()
 	defer ln.mu.Unlock()
 	next := ln.identity
-	next.ClusterID = id
-	if next.Phase == phaseJoining { // an earlier attempt may have succeeded meanwhile
-		next.Phase = p
-	}
+	change(&next)
 	if err := ln.disk.setIdentity(next); err != nil {
 		return err
 	}
@@ -210,6 +216,8 @@ func (ln *localNode) identify(hasLog bool) error {
 	switch {
 	case ln.cfg.ID != "" && ln.cfg.ID != id.NodeID:
 		return fmt.Errorf("%w: %s belongs to node %s, not to %s", ErrDirectory, ln.cfg.Dir, id.NodeID, ln.cfg.ID)
+	case id.Phase == phaseSuperseded || id.Takeover != "":
+		return ErrRestart
 	case id.Phase == phaseRemoved:
 		return fmt.Errorf("%w: %s belongs to node %s of cluster %s; to rejoin, %s",
 			ErrRemoved, ln.cfg.Dir, id.NodeID, id.ClusterID, resetAdvice(ln.cfg.Dir))
@@ -243,7 +251,7 @@ func (ln *localNode) newIdentity() *identity {
 
 func (ln *localNode) peerConfig() peer.Config {
 	return peer.Config{
-		Addr: ln.cfg.PeerAddr, Secret: []byte(ln.keys.current()[0]), TokenKey: ln.tokenKey,
+		Addr: ln.cfg.PeerAddr, Secret: []byte(ln.keys.current()[0]), TokenKey: ln.tokenKey, Superseded: func() { ln.supersede() },
 		Self:             peer.Identity{ID: ln.identity.NodeID, Incarnation: ln.identity.Incarnation},
 		HandshakeTimeout: ln.cfg.PeerTimeout, MaxPending: maxPending, Logger: ln.log,
 	}

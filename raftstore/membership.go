@@ -25,6 +25,7 @@ const (
 	removeServer  verb = "remove from raft"
 	promote       verb = "promote to voter"
 	demote        verb = "demote to learner"
+	transfer      verb = "transfer leadership to"
 	recordVoter   verb = "record as voter"
 	recordLearner verb = "record as learner"
 )
@@ -90,6 +91,34 @@ func promotable(nodes map[string]topology.Node, servers []raft.Server) []string 
 		ids[i] = node.ID
 	}
 	return ids
+}
+
+// atSite returns the nodes of one site. In a cluster without sites, that is all of them.
+func atSite(nodes map[string]topology.Node, site string) map[string]topology.Node {
+	nodes = maps.Clone(nodes)
+	maps.DeleteFunc(nodes, func(_ string, n topology.Node) bool { return n.Site != site })
+	return nodes
+}
+
+// vacate returns the next step in taking the votes away from other sites than primary. It is called when no learner can be promoted.
+// Only a leader at the primary site reduces the number of voters, so a quorum never depends on nodes that have not shown that they
+// can form one.
+func vacate(self, primary string, nodes map[string]topology.Node) (change, bool) {
+	var local, remote []string
+	for _, id := range slices.Sorted(maps.Keys(nodes)) {
+		if n := nodes[id]; n.Voter && n.Site == primary {
+			local = append(local, id)
+		} else if n.Voter && id != self {
+			remote = append(remote, id)
+		}
+	}
+	switch leads := nodes[self].Site == primary; {
+	case !leads && len(local) > 0:
+		return change{transfer, local[0]}, true
+	case len(remote) > 0 && (leads || len(remote)+1 == topology.MaxVoters):
+		return change{demote, remote[0]}, true
+	}
+	return change{}, false
 }
 
 // minLiveVoters is the number of live voters required to replace an unreachable one. Fewer could not tolerate another failure.
@@ -160,6 +189,9 @@ func (ld *leadership) liveness(state *topology.State) liveness {
 // demotionReason returns the reason for a voter's demotion to learner, for the cluster history.
 func (ld *leadership) demotionReason(id string) string {
 	state := ld.state()
+	if state.Nodes[id].Site != state.Sites.Primary {
+		return "it is not at the primary site"
+	}
 	a := ld.liveness(state)
 	if age := a.age[id]; a.after > 0 && age >= a.after {
 		return "unreachable for " + age.Round(time.Second).String() + ", see node-replace-after"
@@ -214,7 +246,7 @@ func (ld *leadership) removeNode(ctx context.Context, r Removal) error {
 func (ld *leadership) checkRemoval(ctx context.Context, id string) error {
 	state := ld.state()
 	nodes := state.Nodes
-	if state.Fleet.Awaits(id) {
+	if state.Awaits(id) {
 		return nil
 	}
 	if _, ok := nodes[id]; !ok {

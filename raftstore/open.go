@@ -24,12 +24,19 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("raftstore: %w", err)
 	}
-	s := newStore(cfg)
-	if err := s.open(ctx); err != nil {
-		s.stop(ctx)
-		return nil, fmt.Errorf("raftstore: %w", err)
+	for resumed := false; ; resumed = true {
+		s := newStore(cfg)
+		err := s.open(ctx)
+		if err == nil {
+			return s, nil
+		}
+		if stopErr := s.stop(ctx); errors.Is(err, ErrRestart) && !resumed && stopErr == nil {
+			err = resume(cfg, s.local.current())
+		}
+		if err != nil {
+			return nil, fmt.Errorf("raftstore: %w", err)
+		}
 	}
-	return s, nil
 }
 
 func (s *Store) open(ctx context.Context) error {
@@ -38,6 +45,9 @@ func (s *Store) open(ctx context.Context) error {
 		return err
 	}
 	if s.local.former != nil && s.local.former.Moving != "" {
+		if s.local.former.Automatic {
+			return ErrRestart
+		}
 		return fmt.Errorf("%w: a reset of %s was interrupted; %s", ErrDirectory, s.cfg.Dir, resetAdvice(s.cfg.Dir))
 	}
 	if s.local.disk, err = openDisk(s.cfg.Dir, s.cfg.LockTimeout); errors.Is(err, errDamaged) {
@@ -68,13 +78,13 @@ func (s *Store) open(ctx context.Context) error {
 	if err := s.local.identify(hasLog); err != nil {
 		return err
 	}
+	if err := s.openTable(); err != nil {
+		return err
+	}
 	if s.local.current().Phase == phaseMember {
 		if err := s.joiner.checkJoin(ctx); err != nil {
 			return err
 		}
-	}
-	if err := s.openTable(); err != nil {
-		return err
 	}
 	if err := s.local.checkDuplicate(ctx); err != nil {
 		return err
@@ -121,6 +131,7 @@ func (s *Store) openTable() error {
 	s.fsm.now = s.now
 	if node, ok := state.Nodes[s.local.current().NodeID]; ok && node.Incarnation == s.local.current().Incarnation {
 		s.local.joined.Store(true)
+		return state.CheckRelabel(node.ID, s.cfg.Site)
 	}
 	return nil
 }
@@ -149,7 +160,7 @@ func (s *Store) openPort() error {
 	s.self = topology.Node{
 		ID: s.local.current().NodeID, Incarnation: s.local.current().Incarnation,
 		Addr: s.cfg.ClientAdvertise, PeerAddr: s.cfg.PeerAdvertise, HTTPAddr: s.cfg.HTTPAdvertise,
-		Zone: s.cfg.Zone, Version: s.cfg.Version,
+		Zone: s.cfg.Zone, Site: s.cfg.Site, Version: s.cfg.Version,
 	}
 	if s.self.PeerAddr == "" {
 		s.self.PeerAddr = port.Addr()

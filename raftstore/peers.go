@@ -126,7 +126,7 @@ func (pc *peerClient) callJSON(ctx context.Context, into any, id string, args ..
 func (pc *peerClient) dial(ctx context.Context, id string, kind peer.Kind) (net.Conn, error) {
 	c, err := pc.dialByID(ctx, id, kind)
 	pc.local.keys.noteRejection(err)
-	if errors.Is(err, peer.ErrRecovered) {
+	if errors.Is(err, peer.ErrRecovered) && !pc.local.supersede() {
 		pc.local.leave(ErrLeftBehind)
 	}
 	if wrap := pc.cfg.seams.wrap; wrap != nil && err == nil {

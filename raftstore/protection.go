@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"strings"
 
 	"codis/raftstore/topology"
@@ -17,14 +16,16 @@ func (ln *localNode) described(format topology.Format) topology.Node {
 	if format >= topology.ProtectionFormat {
 		node.Protection = *ln.protection.Load()
 	}
+	if format < topology.SiteFormat {
+		node.Site = ""
+	}
 	return node
 }
 
-// requiredBy returns the client authentication that a member requires of a new node. c is a connection to that member's peer port.
-func requiredBy(ctx context.Context, c net.Conn, member contact) (topology.Protection, error) {
-	var status peerStatus
-	if err := callOn(ctx, c, &status, "STATUS"); err != nil || status.Required.Known {
-		return status.Required, err
+// requiredBy returns the client authentication that a member requires of a new node.
+func requiredBy(ctx context.Context, status peerStatus, member contact) (topology.Protection, error) {
+	if status.Required.Known {
+		return status.Required, nil
 	}
 	// Older versions do not report it, but their client port shows whether it needs a password.
 	_, err := queryClientPort(ctx, member.client, "PING")

@@ -127,7 +127,7 @@ func (r *Recovery) identify() error {
 		return err
 	case id == nil || id.Phase == phaseJoining || id.Phase == phaseBootstrapping:
 		return fmt.Errorf("%w: %s has never been a member of a cluster", ErrDirectory, r.cfg.Dir)
-	case id.Phase == phaseRemoved:
+	case id.Phase == phaseRemoved || id.Phase == phaseSuperseded:
 		return fmt.Errorf("%w: %s belongs to node %s, which is no longer a cluster member; to rejoin, %s", ErrRemoved, r.cfg.Dir, id.NodeID, resetAdvice(r.cfg.Dir))
 	}
 	r.identity, r.NodeID, r.CutShort = *id, id.NodeID, id.Recovering != ""
@@ -185,7 +185,7 @@ func (r *Recovery) Commit() error {
 	if err := r.disk.setTable(r.After, logMark{}); err != nil {
 		return err
 	}
-	id.ClusterID, id.Recovering = id.Recovering, ""
+	id.ClusterID, id.Recovering, id.Takeover = id.Recovering, "", ""
 	return r.disk.setIdentity(id)
 }
 
@@ -315,7 +315,7 @@ func (f *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 		cluster = peer.NextGeneration(f.state.ClusterID)
 	}
 	after, err := topology.Recover(f.state, topology.Recovery{
-		NodeID: r.NodeID, ClusterID: cluster, Epoch: r.LastIndex + epochsAhead, Who: r.cfg.Who, At: time.Now().UnixMilli(),
+		NodeID: r.NodeID, ClusterID: cluster, Epoch: r.LastIndex + epochsAhead, Who: r.cfg.Who, At: time.Now().UnixMilli(), Takeover: r.identity.Takeover != "",
 	})
 	if err != nil {
 		return nil, err

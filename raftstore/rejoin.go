@@ -27,6 +27,10 @@ type formerNode struct {
 	Archive string `json:"archive,omitempty"`
 	// Moving is the subdirectory that an unfinished reset moves the files to.
 	Moving string `json:"moving,omitempty"`
+	// Automatic marks a reset that Open has begun, and finishes after an interruption.
+	Automatic bool `json:"automatic,omitempty"`
+	// Site is the site that the node belonged to.
+	Site string `json:"site,omitempty"`
 }
 
 // readFormer returns nil unless the directory was reset and has not rejoined.

@@ -75,7 +75,7 @@ func (f *formerNode) learn(id *identity, state *topology.State) {
 	if len(state.Nodes) == 0 {
 		return
 	}
-	f.ClusterID, f.Archive, f.Peers = state.ClusterID, f.Moving, nil
+	f.ClusterID, f.Archive, f.Peers, f.Site = state.ClusterID, f.Moving, nil, state.Nodes[f.NodeID].Site
 	for _, node := range state.Nodes {
 		if node.ID != f.NodeID {
 			f.Peers = append(f.Peers, node.Addr)

@@ -9,6 +9,7 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/tidwall/redcon"
 
@@ -26,6 +27,12 @@ type peerStatus struct {
 	Epoch   uint64        `json:"epoch"`   // epoch of the published table
 	// Required is the client authentication that the node requires of a new member.
 	Required topology.Protection `json:"required,omitzero"`
+	// Format is the format that the node's cluster uses.
+	Format int `json:"format,omitempty"`
+	// LastTerm and LastIndex identify the end of the node's log. Quiet is the time since its last message from a leader.
+	LastTerm  uint64        `json:"last_term,omitempty"`
+	LastIndex uint64        `json:"last_index,omitempty"`
+	Quiet     time.Duration `json:"quiet,omitempty"`
 	// OldSecret reports that the node still accepts the previous cluster secret.
 	OldSecret bool `json:"old_secret,omitempty"`
 }
@@ -43,6 +50,7 @@ type peerStatus struct {
 //	ACK renewal                  -> an empty granted; leader only
 //	GIVEBACK renewal             -> an empty granted; leader only
 //	PRESENCE known               -> Presence, once it differs from known or after a second
+//	TAKEOVER node who            -> OK; see TakeOver
 //
 // A node that has only a token can send:
 //
@@ -51,7 +59,7 @@ func (s *Store) startRPC() {
 	s.serveRPC(s.peers.port.RPC(), handlers{
 		"status": s.serveStatus, "join": s.leadership.serveJoin, "announce": s.discovery.serveAnnounce, "propose": s.proposer.servePropose, "admin": s.proposer.serveAdmin,
 		"renew": s.leadership.serveLease("RENEW"), "ack": s.leadership.serveLease("ACK"), "giveback": s.leadership.serveLease("GIVEBACK"), "presence": s.presence.servePresence,
-		"ask": s.serveAsk, "roster": s.joiner.serveRoster,
+		"ask": s.serveAsk, "roster": s.joiner.serveRoster, "takeover": s.local.serveTakeover,
 	})
 	s.serveRPC(s.peers.port.Newcomers(), handlers{"redeem": s.serveRedeem})
 }
@@ -103,7 +111,9 @@ func writeReply(conn redcon.Conn, reply any, err error) {
 }
 
 func (s *Store) serveStatus(context.Context, redcon.Conn, [][]byte) (any, error) {
+	term, index := s.lastEntry()
 	return peerStatus{
+		Format: int(s.state().Format), LastTerm: term, LastIndex: index, Quiet: time.Since(s.raft.LastContact()),
 		Node: s.self, Leader: s.leaderID(), Applied: s.table.applied.Load(), Epoch: s.state().Epoch,
 		Required: s.state().Protection().Union(*s.local.protection.Load()), OldSecret: len(s.keys.current()) > 1,
 	}, nil

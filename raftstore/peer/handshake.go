@@ -134,6 +134,9 @@ func (p *Port) challenge(raw net.Conn) (*conn, error) {
 	}
 	key := keys[at]
 	v := p.judge(text[0], h)
+	if own := p.clusterID.Load(); own != nil && RecoveredFrom(h.cluster, *own) && h.Kind() != KindToken && p.cfg.Superseded != nil {
+		p.cfg.Superseded()
+	}
 	reply := []byte{byte(v)}
 	names := []string{p.cfg.Self.ID, p.cfg.Self.Incarnation}
 	if h.kind&withTLS != 0 {

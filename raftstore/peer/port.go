@@ -44,6 +44,8 @@ type Config struct {
 	Token string
 	// TokenKey returns a token's key, or nil if the token is unknown.
 	TokenKey func(name string) []byte
+	// Superseded, if set, is called when a node of a cluster that was recovered from this one connects. It must not block.
+	Superseded func()
 	// Self is this node.
 	Self Identity
 	// HandshakeTimeout limits the handshake, excluding the dial.

@@ -31,6 +31,9 @@ func Apply(s *State, index uint64, c Command) (*State, Outcome) {
 	if refusal == nil {
 		refusal = c.Body.apply(next, c, index)
 	}
+	if refusal == nil {
+		refusal = next.settleSites()
+	}
 	outcome := Outcome{RequestID: c.RequestID, Epoch: index}
 	if refusal != nil {
 		outcome.Epoch, outcome.Code = s.Epoch, refusal.Code

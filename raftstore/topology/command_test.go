@@ -9,9 +9,9 @@ import (
 
 // bodies returns one value of each Body type, with every field set.
 func bodies() []Body {
-	node := Node{ID: "n1", Incarnation: "i1", Addr: "127.0.0.1:1", PeerAddr: "127.0.0.1:2", HTTPAddr: "127.0.0.1:3", Zone: "z", Version: "1", Voter: true, JoinedAt: 5}
+	node := Node{ID: "n1", Incarnation: "i1", Addr: "127.0.0.1:1", PeerAddr: "127.0.0.1:2", HTTPAddr: "127.0.0.1:3", Zone: "z", Site: "s", Version: "1", Voter: true, JoinedAt: 5}
 	node.Protection = Protection{Known: true, Password: true, AdminPassword: true, Certificates: true, Waived: true}
-	server := Server{Addr: "127.0.0.1:7001", Zone: "z", Version: "7.0.15", RunID: "aa", ReplID: "bb", Databases: 32}
+	server := Server{Addr: "127.0.0.1:7001", Zone: "z", Site: "s", Version: "7.0.15", RunID: "aa", ReplID: "bb", Databases: 32}
 	auth := &Credentials{User: "u", Password: "p<&>\u2028\ufffd"}
 	moves := []SlotMove{{Start: 1, End: 2, From: 7, To: 8}}
 	return []Body{
@@ -28,6 +28,7 @@ func bodies() []Body {
 		ServerAttach{Group: 1, Server: server}, ServerDetach{Group: 1, Addr: "127.0.0.1:7001", Force: true}, ServerUpdate{Group: 1, Server: server},
 		SlotsAssign{Ranges: []SlotRange{{Start: 1, End: 2, Group: 1}}}, SettingSet{Name: "timeout", Value: "5s"}, SettingsSet{Settings: []SettingSet{{Name: "timeout", Value: "5s"}}},
 		BackupDone{Location: "h:/b"},
+		SiteStandby{Site: "west"}, SitePromote{Site: "west", Force: true}, SlotsConfirm{Job: 3, Epoch: 4}, SlotsRevert{Job: 3, Epoch: 4}, JobSkipStandby{ID: 3},
 		RotationBegin{Kind: SecretServers, New: "new", Force: true}, RotationAdvance{Kind: SecretServers, Epoch: 3, Skipped: "node n2"},
 		RestoreDone{Task: 9, Groups: []GroupAdd{{ID: 1, Servers: []Server{{Addr: "h:1"}}}}, Slots: []SlotRange{{End: 1023, Group: 1}}},
 		UserSet{Name: "ann", Rules: "on", Was: "off", Extended: true},

@@ -12,7 +12,7 @@ import (
 //	4  groups, promotions, nodes, settings, migration jobs
 //	5  migration by copy and cutover
 //	6  diverged replicas, rollbacks, heartbeat key, Protection, co-location rules, managed servers, backups
-//	7  data identity, kept copies, relocation of managed servers, widening and usage tracking of rules, secret rotation, restores
+//	7  data identity, kept copies, relocation of managed servers, widening and usage tracking of rules, secret rotation, sites, restores
 //
 // A command newer than oldestFormat has a since method, and a newer setting has a Since field. New fields are omitted from JSON
 // while zero. The effect of an existing command may change only for states that older formats cannot represent.

@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -214,6 +215,9 @@ func (b ServerUpdate) describe(*State) string {
 	if b.Server.Zone != "" {
 		text += ", zone " + b.Server.Zone
 	}
+	if b.Server.Site != "" {
+		text += ", site " + b.Server.Site
+	}
 	return text
 }
 
@@ -224,6 +228,9 @@ func (b ServerUpdate) apply(s *State, c Command, index uint64) *Error {
 	}
 	if err := b.Server.check(); err != nil {
 		return err
+	}
+	if b.Server.Site = cmp.Or(b.Server.Site, group.Servers[at].Site); b.Server.Site != group.Servers[at].Site && (b.Server.Addr == group.Master || group.Promotion != nil) {
+		return refuse(CodeBusy, "server %s is the master of group %d, or a promotion is in progress", b.Server.Addr, group.ID).hint("only a replica can be assigned to another site")
 	}
 	if b.Server.Addr == group.Master && b.Server.ReplID != group.Servers[at].ReplID {
 		group.Origin = nil // Origin is obsolete once the replication ID changes
@@ -287,6 +294,9 @@ func noGroup(id int) *Error {
 }
 
 func (v Server) check() *Error {
+	if err := checkLabel(v.Site); err != nil {
+		return err
+	}
 	if err := CheckAddr(v.Addr); err != nil {
 		return asRefusal(err)
 	}

@@ -41,6 +41,8 @@ type Job struct {
 	// Back lists the slots that a new job will migrate back once this cancelled job finishes; see JobSetState.
 	Back    []SlotMove `json:"back,omitempty"`
 	Options JobOptions `json:"options"`
+	// SkipStandby is set by JobSkipStandby.
+	SkipStandby bool `json:"skip_standby,omitempty"`
 	// Batches are the batches in progress, ordered by epoch.
 	Batches  []Batch     `json:"batches,omitempty"`
 	Progress JobProgress `json:"progress"`
@@ -96,6 +98,10 @@ type Batch struct {
 	// Forced is the epoch at which an operator forced the job to continue (see JobForce), or 0 if no such request is pending for
 	// this batch.
 	Forced uint64 `json:"forced,omitempty"`
+	// Unconfirmed is set while the switch can be reverted; see SlotsConfirm. It is the target's position at the switch, or zero if
+	// that is unknown. Confirmed is the epoch of the confirmation.
+	Unconfirmed *Position `json:"unconfirmed,omitempty"`
+	Confirmed   uint64    `json:"confirmed,omitempty"`
 }
 
 // Pair returns the batch's source and target groups.

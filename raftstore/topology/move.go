@@ -161,8 +161,9 @@ func (b SlotsSwitch) apply(s *State, _ Command, index uint64) *Error {
 		return err
 	}
 	_, to := j.Batches[at].Pair()
-	if j.Rule != "" {
-		s.switchRule(j, j.Batches[at])
+	if from, _ := j.Batches[at].Pair(); j.Rule != "" {
+		s.toggleException(j, j.Batches[at])
+		s.serve(j, j.Batches[at], from)
 	} else {
 		s.serve(j, j.Batches[at], to)
 	}
@@ -170,7 +171,10 @@ func (b SlotsSwitch) apply(s *State, _ Command, index uint64) *Error {
 	group.Migrated, group.Received = cmp.Or(b.Target, group.Migrated), s.identityEpoch(index)
 	s.Groups[to] = group
 	j.Progress.SlotsDone += countSlots(j.Batches[at].Ranges)
-	s.Jobs[j.ID] = j.withPhase(at, BatchCleaning)
+	if j = j.withPhase(at, BatchCleaning); s.Sites.Standby != "" {
+		j.Batches[at].Unconfirmed = cmp.Or(b.Target, &Position{})
+	}
+	s.Jobs[j.ID] = j
 	return nil
 }
 

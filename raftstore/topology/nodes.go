@@ -43,6 +43,7 @@ func (b ClusterInit) apply(s *State, c Command, _ uint64) *Error {
 	s.ClusterID = b.ClusterID
 	s.Format = max(oldestFormat, b.Format)
 	s.Nodes[node.ID] = node
+	s.Sites.Primary, s.Sites.Unlabelled = node.Site, node.Site
 	return nil
 }
 
@@ -74,7 +75,7 @@ func (b NodeJoin) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// NodeAnnounce updates a node's addresses, zone, version and protection.
+// NodeAnnounce updates a node's addresses, zone, site, version and protection.
 type NodeAnnounce struct {
 	Node Node `json:"node"`
 }
@@ -96,13 +97,19 @@ func (b NodeAnnounce) apply(s *State, _ Command, _ uint64) *Error {
 	if old.Incarnation != b.Node.Incarnation {
 		return refuse(CodeExists, "node ID %s belongs to another data directory, at %s", old.ID, old.Addr)
 	}
+	if err := s.CheckRelabel(old.ID, b.Node.Site); err != nil {
+		return asRefusal(err)
+	}
 	node := b.Node
-	node.Voter, node.JoinedAt = old.Voter, old.JoinedAt
+	node.Voter, node.JoinedAt, node.Site = old.Voter, old.JoinedAt, cmp.Or(node.Site, old.Site)
+	if node.Site != old.Site {
+		s.renameSite(node.Site)
+	}
 	s.Nodes[node.ID] = node
 	return nil
 }
 
-// NodeRemove permanently removes a member, or a node in Fleet.Awaited.
+// NodeRemove permanently removes a member, or a node that the cluster awaits.
 type NodeRemove struct {
 	ID string `json:"id"`
 }
@@ -113,13 +120,14 @@ func (b NodeRemove) describe(*State) string { return "node " + b.ID + " removed"
 
 func (b NodeRemove) apply(s *State, _ Command, _ uint64) *Error {
 	node, ok := s.Nodes[b.ID]
-	if !ok && !s.Fleet.Awaits(b.ID) {
+	if !ok && !s.Awaits(b.ID) {
 		return noNode(b.ID)
 	}
 	if node.Voter && s.Voters() == 1 {
 		return refuse(CodeBusy, "node %s is the last voter", b.ID).hint("a cluster needs at least one voter; add another node first")
 	}
 	delete(s.Nodes, b.ID)
+	s.Sites.forget(func(n Node) bool { return n.ID == b.ID })
 	s.Fleet.Awaited = slices.DeleteFunc(slices.Clone(s.Fleet.Awaited), func(id string) bool { return id == b.ID })
 	return nil
 }
@@ -202,7 +210,7 @@ func (n Node) check() *Error {
 			return asRefusal(err)
 		}
 	}
-	return checkFields(field{"incarnation", n.Incarnation}, field{"zone", n.Zone}, field{"version", n.Version})
+	return cmp.Or(checkLabel(n.Site), checkFields(field{"incarnation", n.Incarnation}, field{"zone", n.Zone}, field{"version", n.Version}))
 }
 
 // Recovery holds the parameters for rebuilding a cluster from one node's state after permanent quorum loss.
@@ -217,6 +225,8 @@ type Recovery struct {
 	// Who and At are the operator and the time in Unix milliseconds, for the history.
 	Who string
 	At  int64
+	// Takeover also promotes the surviving node's site by force.
+	Takeover bool
 }
 
 // Recover returns the initial state of the recovered cluster. It does not modify s.
@@ -241,6 +251,21 @@ func Recover(s *State, r Recovery) (*State, error) {
 	next.recoverFleet(left)
 	what := fmt.Sprintf("cluster %s recovered as %s from node %s at epoch %d; removed nodes: %s",
 		s.ClusterID, r.ClusterID, node.ID, s.Epoch, cmp.Or(strings.Join(left, " "), "no node"))
+	if r.Takeover {
+		promotion := SitePromote{Site: node.Site, Force: true}
+		if err := promotion.apply(next, Command{At: r.At}, r.Epoch); err != nil {
+			return nil, err
+		}
+		if len(left) > 0 { // a repeated recovery keeps the first one's list
+			next.Sites.Former, next.Sites.FormerQuorum = nil, s.Voters()/2+1
+			for _, id := range left {
+				next.Sites.Former = append(next.Sites.Former, s.Nodes[id])
+			}
+		}
+		next.restamp(s)
+		next.settleFleet()
+		what = promotion.describe(next) + ": " + what
+	}
 	next.History = appendBounded(next.History, Change{Epoch: r.Epoch, At: r.At, Who: clip(r.Who), What: clip(what)}, MaxHistory)
 	return next, next.CheckInvariants()
 }

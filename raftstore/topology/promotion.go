@@ -251,6 +251,9 @@ func (b PromotionBegin) apply(s *State, c Command, index uint64) *Error {
 	if master := group.Servers[group.serverAt(group.Master)]; master.RunID != b.FromRunID {
 		return refuse(CodeStale, "the master of group %d has run ID %s, not %s", b.Group, master.RunID, clip(b.FromRunID))
 	}
+	if site := group.siteOf(b.To); group.Remote(b.To) && site != s.Sites.Primary && !b.Force {
+		return refuse(CodeBadArg, "server %s is at site %s, which is not the primary site", b.To, site).hint("CODIS.SITE PROMOTE %s promotes the whole site", site)
+	}
 	group.Promotion, group.Epoch = promotion, index
 	s.Groups[group.ID] = group
 	return nil
@@ -338,9 +341,8 @@ func (b PromotionDone) apply(s *State, c Command, index uint64) *Error {
 	}
 	at := group.serverAt(promotion.To)
 	group.Servers = slices.Clone(group.Servers)
-	zone := group.Servers[at].Zone
+	b.Server.Zone, b.Server.Site = group.Servers[at].Zone, group.Servers[at].Site
 	group.Servers[at] = b.Server
-	group.Servers[at].Zone = zone
 	if b.Fork != nil {
 		if b.Fork.Addr != promotion.From || b.Fork.Epoch != promotion.Epoch {
 			return refuse(CodeBadArg, "the divergence point of promotion %d belongs to %s, not to %s", b.Epoch, promotion.From, clip(b.Fork.Addr))

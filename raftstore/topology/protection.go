@@ -57,5 +57,6 @@ func (p Protection) since() Format {
 	return ProtectionFormat
 }
 
-func (b NodeJoin) since() Format     { return b.Node.Protection.since() }
-func (b NodeAnnounce) since() Format { return b.Node.Protection.since() }
+func (n Node) since() Format         { return max(n.Protection.since(), labelFormat(n.Site)) }
+func (b NodeJoin) since() Format     { return b.Node.since() }
+func (b NodeAnnounce) since() Format { return b.Node.since() }

@@ -157,17 +157,19 @@ func (j Job) coversPeer(b Batch) bool {
 	return slices.Equal(b.Ranges, slices.DeleteFunc(slices.Clone(j.Moves), func(m SlotMove) bool { return m.From != from || m.To != to }))
 }
 
-// switchRule completes the cutover of a rule job's batch.
-func (s *State) switchRule(j Job, b Batch) {
+// toggleException switches the keys of a rule job's batch to its target, or back.
+func (s *State) toggleException(j Job, b Batch) {
 	r, _ := s.Rule(j.Rule)
-	from, to := b.Pair()
-	if r.Except = slices.Clone(r.Except); j.Kind == JobColocate {
-		r.Except = slices.DeleteFunc(r.Except, func(group int) bool { return group == from })
+	peer, to := b.Pair()
+	if j.Kind == JobDistribute {
+		peer = to
+	}
+	if r.Except = slices.Clone(r.Except); slices.Contains(r.Except, peer) {
+		r.Except = slices.DeleteFunc(r.Except, func(group int) bool { return group == peer })
 	} else {
-		r.Except = append(r.Except, to)
+		r.Except = append(r.Except, peer)
 	}
 	s.Rules = withRule(s.Rules, r)
-	s.serve(j, b, from)
 }
 
 // endRuleJob finalizes the rules after a rule job. If the job did not complete, it starts a job that undoes it, so that no rule

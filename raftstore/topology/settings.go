@@ -176,6 +176,8 @@ var definitions = []Setting{
 	{Name: "slowlog-log-slower-than", Kind: KindDuration, Default: "10ms", Min: 0, Max: int64(time.Hour),
 		Help: "latency above which a request is recorded in the node's slow log (SLOWLOG GET); 0: disabled"},
 	{Name: "slowlog-max-len", Kind: KindInt, Default: "128", Min: 1, Max: 1 << 16, Help: "maximum slow log entries per node"},
+	{Name: "standby-max-lag", Since: 7, Kind: KindDuration, Default: "30s", Min: int64(3 * time.Second), Max: int64(24 * time.Hour),
+		Help: "lag of the standby site that raises a warning and an alert"},
 	{Name: "tcp-keepalive", Kind: KindDuration, Default: "300s", Min: 0, Max: int64(24 * time.Hour),
 		Help: "interval of TCP keepalive probes to idle clients; 0: disabled"},
 	{Name: "timeout", Kind: KindDuration, Default: "0", Min: 0, Max: int64(365 * 24 * time.Hour),

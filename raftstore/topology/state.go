@@ -38,6 +38,8 @@ type State struct {
 	Affinities []Affinity `json:"affinities,omitempty"`
 	// Fleet describes the managed servers.
 	Fleet Fleet `json:"fleet,omitzero"`
+	// Sites holds the roles of the sites.
+	Sites Sites `json:"sites,omitzero"`
 	// Rotations holds the generated cluster secret, and the progress of replacing a secret.
 	Rotations Rotations `json:"rotations,omitzero"`
 	// Backup is the last verified backup.
@@ -111,6 +113,8 @@ type Server struct {
 	Addr string `json:"addr"`
 	// Zone is the server's optional location, used by "read-from nearest".
 	Zone string `json:"zone,omitempty"`
+	// Site is the server's site; see Sites.
+	Site string `json:"site,omitempty"`
 	// Version, RunID and ReplID are the INFO fields redis_version, run_id and master_replid. The leader updates them when they
 	// change.
 	Version string `json:"version"`
@@ -122,9 +126,9 @@ type Server struct {
 
 func (s Server) since() Format {
 	if s.Databases > 0 {
-		return 5
+		return max(5, labelFormat(s.Site))
 	}
-	return oldestFormat
+	return labelFormat(s.Site)
 }
 
 // MaxDatabases is the maximum number of databases available to clients, even if the servers have more.
@@ -166,6 +170,8 @@ type Node struct {
 	HTTPAddr string `json:"http_addr"`
 	Zone     string `json:"zone,omitempty"`
 	Version  string `json:"version"`
+	// Site is the node's site; see Sites.
+	Site string `json:"site,omitempty"`
 	// Voter reports whether the node counts toward the quorum.
 	Voter bool `json:"voter"`
 	// JoinedAt is when the node joined, in Unix milliseconds by the leader's clock.
