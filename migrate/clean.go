@@ -16,6 +16,9 @@ import (
 // after the switch, or the copies of an abandoned migration. Clients cannot reach these keys, and the job keeps the slots until
 // they are deleted.
 func (r *run) cleanUp(ctx context.Context, t task) error {
+	if err := r.awaitStandby(ctx, t, t.epoch); err != nil {
+		return err
+	}
 	s := r.c.store.State()
 	j := s.Jobs[t.job]
 	b, ok := j.Batch(t.epoch)

@@ -25,6 +25,8 @@ type Config struct {
 	Name string
 	// Dir holds temporary files with key names. The default is the system's temporary directory.
 	Dir string
+	// StoredAt reports whether a takeover by a site would find the table of an epoch. It is required if the cluster has a standby.
+	StoredAt func(ctx context.Context, site string, epoch uint64) bool
 	// Logger may be nil.
 	Logger *slog.Logger
 	// ReportEvery is the interval at which progress is written to the replicated state.

@@ -120,13 +120,16 @@ func (b *batch) execute(ctx context.Context, s *topology.State, unfollowed bool)
 			return err
 		}
 	}
+	if err := b.awaitStandby(ctx, b.task, b.epoch); err != nil {
+		return err
+	}
 	if err := b.awaitAdoption(ctx); err != nil {
 		return err
 	}
 	if keep, err := b.keepsSource(ctx, b.to, b.epoch); keep || err != nil {
 		return cmp.Or(err, tasks.ErrStale) // the cleanUp task finishes the batch
 	}
-	if b.mover.Followers() < len(s.Groups[b.from].Servers)-1 { // a replica that has reconnected also needs the deletions
+	if b.mover.Followers() < len(s.Groups[b.from].Local().Servers)-1 { // a replica that has reconnected also needs the deletions
 		b.mover.SetFollowers(len(b.inSyncReplicas(ctx, s, b.from)[b.from]))
 	}
 	return b.mover.Unlink(ctx) // even if the job has been cancelled since the switch
@@ -142,7 +145,7 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 	cfg := mover.Config{
 		From: b.c.options(s, b.from, s.Groups[b.from].Master, name), To: b.c.options(s, b.to, s.Groups[b.to].Master, name),
 		Match: matchOf(s, b.task), Mark: string(fence.AppendFenceKey(nil, b.epoch)), Unfollowed: unfollowed, Only: b.only, Confirm: b.confirm, Limits: b.limits, Wait: b.throttle,
-		Placement: s.Placement(), Copied: b.count, Explain: func(reason string) { b.c.progressOf(b.job).setReason(b.taskKey, reason) },
+		Standby: s.Sites.Standby != "", Placement: s.Placement(), Copied: b.count, Explain: func(reason string) { b.c.progressOf(b.job).setReason(b.taskKey, reason) },
 	}
 	cfg.MayEvict = func(policy string) bool { return mayEvict(b.c.store.State(), policy) }
 	cfg.Events = func() bool { return eventsEnabled(b.c.store.State()) }
@@ -189,12 +192,12 @@ func (r *run) recordAttempt(t task, epoch uint64) {
 	r.reached[t.taskKey] = r.copied[epoch]
 }
 
-// inSyncReplicas returns, by group, the replicas that are connected to their masters. A migration does not wait for other replicas.
+// inSyncReplicas returns, by group, the local replicas that are connected to their masters. A migration does not wait for other replicas.
 func (r *run) inSyncReplicas(ctx context.Context, s *topology.State, groups ...int) map[int][]string {
 	var replicas []redis.Target
 	var of []int
 	for _, group := range groups {
-		for _, server := range s.Groups[group].Servers {
+		for _, server := range s.Groups[group].Local().Servers {
 			if server.Addr != s.Groups[group].Master {
 				replicas, of = append(replicas, redis.TargetFor(s, group, server.Addr)), append(of, group)
 			}

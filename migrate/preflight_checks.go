@@ -90,13 +90,13 @@ func (c *Controller) inspect(ctx context.Context, i *inspection) bool {
 	var outOfSync []string
 	var servers []redis.Target
 	for _, id := range []int{i.pair.from, i.pair.to} {
-		for _, server := range i.state.Groups[id].Servers {
+		for _, server := range i.state.Groups[id].Local().Servers {
 			servers = append(servers, redis.TargetFor(i.state, id, server.Addr))
 		}
 	}
 	seen := redis.InspectAll(ctx, servers)
 	for _, id := range []int{i.pair.from, i.pair.to} {
-		g := i.state.Groups[id]
+		g := i.state.Groups[id].Local()
 		for _, server := range g.Servers {
 			f, err := seen[0].Facts, seen[0].Err
 			seen = seen[1:]
@@ -130,7 +130,7 @@ func (c *Controller) inspect(ctx context.Context, i *inspection) bool {
 	if outOfSync != nil {
 		i.add("servers", ResultWarn, "replicas that are not in sync: %s; the migration does not wait for them", strings.Join(outOfSync, ", "))
 	} else {
-		i.add("servers", ResultOK, "both masters have the master role, %d replicas are in sync", len(i.state.Groups[i.pair.from].Servers)+len(members)-2)
+		i.add("servers", ResultOK, "both masters have the master role, %d replicas are in sync", len(i.state.Groups[i.pair.from].Local().Servers)+len(members)-2)
 	}
 	source, _ := redis.ParseVersion(i.from.Version)
 	for _, f := range members {
@@ -238,7 +238,7 @@ func (i *inspection) persistence(ctx context.Context, _, to *pipeline.Conn) erro
 	} else if text == "yes" {
 		appendOnly = true
 	}
-	replicas := len(i.state.Groups[i.pair.to].Servers) - 1
+	replicas := len(i.state.Groups[i.pair.to].Local().Servers) - 1
 	switch {
 	case replicas == 0 && !appendOnly && save == "":
 		i.add("persistence", ResultWarn, "%s has no persistence and no replica, so it would have the only copy of the migrated keys; attach a replica, or run CONFIG SET appendonly yes", to.Addr())

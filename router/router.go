@@ -257,7 +257,7 @@ func (r *Router) connName() string {
 }
 
 func (r *Router) location() routing.Location {
-	return routing.Location{Host: r.cfg.Host, Zone: r.cfg.Zone}
+	return routing.Location{Host: r.cfg.Host, Zone: r.cfg.Zone, Site: r.state.Nodes[r.cfg.NodeID].Site}
 }
 
 // Start opens the listeners and runs the loops. A listen error names the flag that set the address.
@@ -338,7 +338,7 @@ func (r *Router) SetState(s *topology.State) {
 	if s.Epoch < r.state.Epoch {
 		return
 	}
-	same := routing.SameRoutes(r.state, s)
+	same := routing.SameRoutes(r.state, s) && r.state.Nodes[r.cfg.NodeID].Site == s.Nodes[r.cfg.NodeID].Site
 	r.state = s
 	r.affinities.SetState(s)
 	r.checkFiles(s)

@@ -48,10 +48,10 @@ func Assess(ctx context.Context, s *topology.State, group int, step Step, seen m
 	if step.Action == safety.Promote {
 		g = withServer(g, step.Addr)
 	}
-	v := survey{s: s, g: g, seen: seen}
+	v := survey{s: s, g: g.Local(step.Addr), seen: seen}
 	v.inspect(ctx, g.Master) // inspect the master first, so that the replicas can reach its sampled offset
 	var others []string
-	for _, server := range g.Servers {
+	for _, server := range v.g.Servers {
 		if server.Addr != g.Master && (server.Addr == step.Addr || step.Replicas > 0 || step.Action == safety.Promote) {
 			others = append(others, server.Addr)
 		}

@@ -93,11 +93,15 @@ type Controller struct {
 	begun  chan struct{}       // closed while groups is non-nil
 
 	reports atomic.Pointer[reports]
+	// turn holds a value while a remote replica is in a full synchronization.
+	turn chan struct{}
 }
 
 // reports holds the information that the nodes send with their lease renewals. All groups share one snapshot.
 type reports struct {
 	poll probe.Poll
+	// leader is this node's ID.
+	leader string
 	// masters are the masters of the groups that own slots.
 	masters []string
 	// accounts holds the nodes' write counts for former masters, by node ID.
@@ -112,7 +116,7 @@ func New(cfg Config) (*Controller, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	return &Controller{begun: make(chan struct{}), cfg: cfg, store: cfg.Store, log: cfg.Logger.With("component", "failover")}, nil
+	return &Controller{begun: make(chan struct{}), turn: make(chan struct{}, 1), cfg: cfg, store: cfg.Store, log: cfg.Logger.With("component", "failover")}, nil
 }
 
 // Run reconciles the groups until ctx is done, and waits for its steps to finish. Call it on the leader. It is safe on a deposed
@@ -155,7 +159,7 @@ type inputs struct {
 }
 
 func (c *Controller) readInputs(last inputs) inputs {
-	now := inputs{c.store.State(), c.cfg.Watcher.Snapshot(), &reports{poll: c.cfg.Poll(), masters: last.masters}}
+	now := inputs{c.store.State(), c.cfg.Watcher.Snapshot(), &reports{poll: c.cfg.Poll(), leader: c.cfg.Name, masters: last.masters}}
 	if now.state != last.state {
 		now.masters = masters(now.state)
 	}

@@ -34,12 +34,16 @@ const (
 	phaseDown
 	phaseRestarted
 	phasePromoting
+	// phaseAbandoned follows a forced promotion of another site, and leads to promoting; see sites.go.
+	phaseAbandoned
 )
 
 func (d *decision) phase(j probe.Judgment) phase {
 	switch {
 	case d.g.Promotion != nil:
 		return phasePromoting
+	case d.abandoned():
+		return phaseAbandoned
 	case hasRestarted(d.master, d.recorded):
 		return phaseRestarted
 	case j.Down:
@@ -69,6 +73,8 @@ func decide(s *topology.State, g topology.Group, o view) ([]action, []Alarm) {
 	switch j := o.poll.Judge(g.Master, o.masters, probe.PatienceOf(s.Settings)); d.phase(j) {
 	case phasePromoting:
 		d.promote(action{step: stepPromote, addr: g.Promotion.To})
+	case phaseAbandoned:
+		d.promote(action{step: stepTakeOver})
 	case phaseRestarted: // nodes do not use the new process until it is recorded (SAFETY F4)
 		d.add(action{step: stepRecover, addr: g.Master})
 		if o.waiting.runID == d.master.RunID {

@@ -64,9 +64,10 @@ func (e evidence) survey() *survey {
 
 func (c dataCopy) readable() bool { return c.err == nil && !c.loading }
 
-// gather queries all servers of a group. Probe results are not fresh enough, because the last second of writes decides which copy
+// gather queries the local servers of a group. Probe results are not fresh enough, because the last second of writes decides which copy
 // is newest.
 func (r *reconciler) gather(ctx context.Context, s *topology.State, g topology.Group) evidence {
+	g = g.Local()
 	e := evidence{s: s, g: g, seen: r.c.cfg.Watcher.Snapshot(), copies: make([]dataCopy, len(g.Servers))}
 	e.rule = criteriaFor(s, g, e.seen, outage{now: time.Now()})
 	e.rule.midSync = true // a replica keeps its data until it begins to load the master's

@@ -103,12 +103,12 @@ func (gd guard) login(plain topology.Credentials) topology.Credentials {
 // renew reports whether a rotation is due. A rotation also retries after a refusal.
 func (gd guard) renew(now time.Time) bool { return !now.Before(gd.due) }
 
-// outdated returns the reachable replicas that need their credentials set. Servers that report the master role are left to
+// outdated returns the reachable local replicas that need their credentials set. Servers that report the master role are left to
 // maintainReplica.
 func (gd guard) outdated(g topology.Group, o view) []probe.Health {
 	want := gd.login(topology.Credentials{}).Password
 	var list []probe.Health
-	for _, server := range g.Servers {
+	for _, server := range g.Local().Servers {
 		h, t := o.seen[server.Addr], gd.logins[server.Addr]
 		if server.Addr == g.Master || h.RunID == "" || h.Role != redis.RoleReplica || h.State != probe.StateUp && h.State != probe.StateSyncing {
 			continue
@@ -195,7 +195,7 @@ func (r *reconciler) closeGuard(ctx context.Context, s *topology.State, g topolo
 	seen := r.c.cfg.Watcher.Snapshot()
 	master := seen[g.Master]
 	risky := master.Durable == redis.DurableNo && !master.NoConfigFile
-	for _, server := range g.Servers {
+	for _, server := range g.Local().Servers {
 		h := seen[server.Addr]
 		if server.Addr == g.Master || !h.State.Alive() {
 			continue

@@ -98,7 +98,7 @@ func (r *reconciler) writeHeartbeat(ctx context.Context, a action) error {
 func (r *reconciler) idle(ctx context.Context, a action) bool {
 	m, s := &r.heartbeats, r.c.store.State()
 	g := s.Groups[r.group]
-	if time.Since(m.settled) > idleLimit || m.input != a.input || g.Epoch != a.epoch || !hasHeartbeat(s, g) {
+	if time.Since(m.settled) > idleLimit || m.input != a.input || g.Epoch != a.epoch || !hasHeartbeat(s, g) || g.HasRemote() {
 		return false
 	}
 	replies, err := m.send(ctx, redis.TargetFor(s, g.ID, g.Master), []string{"INFO", "replication"}, commandStats)
@@ -164,8 +164,8 @@ func (r *reconciler) writeOnce(ctx context.Context, m *heartbeatWriter, s *topol
 		h.Origin, h.At, h.Past = s.Label(g.ID), time.Now().UnixMilli(), previous.Continue(h.ReplID)
 	}
 	sameFiles := maps.EqualFunc(h.AOFs, m.last.AOFs, func(a, b position.AOF) bool { return a.Base == b.Base })
-	if h.Offset == m.end && h.Epoch == m.last.Epoch && sameFiles && slices.Equal(h.Down, m.last.Down) && stored == m.last.String() {
-		return !rewriting, nil // an idle group needs no disk writes
+	if h.Offset == m.end && h.Epoch == m.last.Epoch && sameFiles && slices.Equal(h.Down, m.last.Down) && stored == m.last.String() && !g.HasRemote() {
+		return !rewriting, nil // an idle group needs no disk writes, unless they measure the lag of a remote replica
 	}
 	replies, err = m.send(ctx, master, []string{"EVAL", setHeartbeat, "1", fence.HeartbeatKey, stored, h.String()}, []string{"INFO", "replication"})
 	if err != nil || replies[0].Int != 1 {
@@ -217,19 +217,23 @@ func disconnected(s *topology.State, g topology.Group, seen map[string]probe.Hea
 	return down
 }
 
-// sampleReplicas returns the INFO of the reachable replicas, by address.
+// sampleReplicas returns the INFO of the reachable replicas, by address. Remote replicas have their own, longer timeout.
 func (m *heartbeatWriter) sampleReplicas(ctx context.Context, s *topology.State, g topology.Group, seen map[string]probe.Health) map[string]resp.Info {
-	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
-	defer cancel()
 	infos := map[string]resp.Info{}
-	for _, server := range g.Servers {
-		if h := seen[server.Addr]; server.Addr == g.Master || h.Failures > 0 {
-			continue
-		}
-		if replies, err := m.send(ctx, redis.TargetFor(s, g.ID, server.Addr), []string{"INFO"}); err == nil {
-			infos[server.Addr] = resp.ParseInfo(replies[0].Text())
+	sample := func(remote bool, timeout time.Duration) {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		for _, server := range g.Servers {
+			if server.Addr == g.Master || seen[server.Addr].Failures > 0 || g.Remote(server.Addr) != remote {
+				continue
+			}
+			if replies, err := m.send(ctx, redis.TargetFor(s, g.ID, server.Addr), []string{"INFO"}); err == nil {
+				infos[server.Addr] = resp.ParseInfo(replies[0].Text())
+			}
 		}
 	}
+	sample(true, 2*sampleTimeout)
+	sample(false, sampleTimeout)
 	return infos
 }
 

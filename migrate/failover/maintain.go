@@ -41,6 +41,7 @@ func (d *decision) maintainRoles() {
 		return // replicas are compared with the recorded master
 	}
 	d.checkSettings()
+	d.handOver()
 	for _, server := range d.g.Servers {
 		if h := d.o.seen[server.Addr]; server.Addr != d.g.Master && h.At.After(d.o.since) &&
 			(h.State == probe.StateUp || h.State == probe.StateSyncing) && h.RunID != "" {
@@ -83,21 +84,25 @@ func (d *decision) maintainReplica(h probe.Health) {
 		d.raise(Alarm{Code: "server-twice", Server: h.Addr, Text: fmt.Sprintf("%s and its master %s are the same server", h.Addr, d.g.Master)}.
 			WithChoice("", forceCommand("DETACH", d.g.ID, h.Addr)))
 	case d.awaitsBound(fork, h):
+	case d.s.Sites.FormerMayServe() && d.g.Servers[indexOf(d.g, h.Addr)].Site != d.s.Sites.Primary: // the old site's nodes may still use it
 	case h.Role == redis.RoleMaster:
-		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it reports the master role"})
+		d.follow(h.Addr, fork, "it reports the master role")
 	case h.MasterAddr == nowhere:
-		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "its replication was suspended"})
+		d.follow(h.Addr, fork, "its replication was suspended")
 	case !d.follows(h):
-		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it replicates from " + h.MasterAddr})
+		d.follow(h.Addr, fork, "it replicates from "+h.MasterAddr)
 	case !h.LinkUp && (fork != nil || d.o.servers[h.Addr].rejoin.held(d.g, h.RunID)):
-		d.add(action{step: stepFollow, addr: h.Addr, fork: fork, reason: "it may have writes that the master lacks"})
+		d.follow(h.Addr, fork, "it may have writes that the master lacks")
+	case !h.LinkUp && d.g.Remote(h.Addr):
+		d.follow(h.Addr, nil, "its link to the master's site was down")
 	case !h.LinkUp && !h.Syncing && h.LinkDownFor > linkTimeout:
-		d.add(action{step: stepFollow, addr: h.Addr, reason: fmt.Sprintf("its replication link has been down for %v", h.LinkDownFor)})
+		d.follow(h.Addr, nil, fmt.Sprintf("its replication link has been down for %v", h.LinkDownFor))
 	case fork != nil:
 		d.add(action{step: stepForget, addr: h.Addr, fork: fork, reason: h.Addr + " became a replica before it could be inspected"})
 	case h.LinkUp:
 		d.record(h) // a recorded process has been in sync; see criteria.runIDs
 		d.repair(h)
+		d.lock(h)
 		if d.o.now.Sub(h.Synced) < eventWindow {
 			d.add(action{step: stepNote, addr: h.Addr, reason: fmt.Sprintf("server %s finished synchronizing with its master %s and is in sync", h.Addr, d.g.Master)})
 		}

@@ -254,7 +254,7 @@ func (r *reconciler) begin(ctx context.Context, a action) error {
 		return tasks.ErrStale
 	}
 	to := a.addr
-	if a.kind == topology.PromotionFailover {
+	if a.kind == topology.PromotionFailover && !a.force {
 		rule := criteriaFor(s, g, r.c.cfg.Watcher.Snapshot(), outage{now: time.Now()})
 		best, ok := choose(g, r.queryMembers(ctx, s, g), rule)
 		if !ok {
@@ -271,7 +271,7 @@ func (r *reconciler) begin(ctx context.Context, a action) error {
 	}
 	from := g.Servers[indexOf(g, g.Master)]
 	_, err := r.c.propose(ctx, topology.Command{ExpectGroupEpoch: g.Epoch, Body: topology.PromotionBegin{
-		Group: g.ID, Kind: a.kind, From: from.Addr, FromRunID: from.RunID, To: to, Reason: a.reason,
+		Group: g.ID, Kind: a.kind, From: from.Addr, FromRunID: from.RunID, To: to, Force: a.force, Reason: a.reason,
 	}})
 	if err != nil {
 		return stale(err)
@@ -303,14 +303,14 @@ func explainFences(group int, addr string, err error) error {
 	return fmt.Errorf("the data on server %s predates the migration in progress: %w; CODIS.GROUP PROMOTE %d %s FORCE promotes it anyway", addr, err, group, addr)
 }
 
-// queryMembers queries a group's replicas concurrently. A server that is known to be down gets a shorter timeout, because clients
+// queryMembers queries a group's local replicas concurrently. A server that is known to be down gets a shorter timeout, because clients
 // are waiting.
 func (r *reconciler) queryMembers(ctx context.Context, s *topology.State, g topology.Group) []member {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
 	shortly, cancelShortly := context.WithTimeout(ctx, r.c.cfg.StepTimeout/4)
 	defer cancelShortly()
-	seen := r.c.cfg.Watcher.Snapshot()
+	seen, g := r.c.cfg.Watcher.Snapshot(), g.Local()
 	members := make([]member, len(g.Servers))
 	var all sync.WaitGroup
 	for i, server := range g.Servers {

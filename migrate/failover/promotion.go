@@ -188,6 +188,11 @@ func (t *promoting) barrier(ctx context.Context) error {
 		dials.Go(func() { t.early, _ = redis.Dial(dialing, t.target(t.From)) }) // catchUp dials again if this fails
 	}
 	began := time.Now()
+	// If the link to another site fails now, abort before clients get errors. A promotion that is already late must finish.
+	if limit := t.began.Add(t.s.Settings.Duration("hold-deadline") * 3 / 4); t.Kind == topology.PromotionSwitchover && len(t.s.SiteNames()) > 1 && began.Before(limit) {
+		ctx, cancel = context.WithDeadline(ctx, limit)
+		defer cancel()
+	}
 	unreachable, err := t.run.c.store.Barrier(ctx, t.Epoch)
 	dials.Wait()
 	if time.Since(began) >= minIdleTimeout && candidateErr == nil {
@@ -234,12 +239,13 @@ func (t *promoting) disconnectOthers(ctx context.Context) error {
 	var all sync.WaitGroup
 	var closed atomic.Int64
 	var atMaster error
+	site := t.g.Servers[indexOf(t.g, t.To)].Site
 	for _, server := range t.g.Servers {
 		switch {
 		case server.Addr == t.To || server.Addr == t.From && t.Kind.Abandons():
 		case server.Addr == t.From:
 			all.Go(func() { atMaster = t.disconnectAt(ctx, server.Addr, &closed) })
-		default:
+		case server.Site == site: // the link to another site may be down, and a remote replica is never promoted without another barrier
 			all.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, t.run.c.cfg.StepTimeout/4)
 				defer cancel()

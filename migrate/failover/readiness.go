@@ -30,7 +30,7 @@ func Prospects(s *topology.State, seen map[string]probe.Health, now time.Time) m
 }
 
 func readiness(s *topology.State, g topology.Group, o view) Prospect {
-	best, ok := choose(g, membersOf(g, o.seen), criteriaFor(s, g, o.seen, outage{now: o.now}))
+	best, ok := choose(g, membersOf(g.Local(), o.seen), criteriaFor(s, g, o.seen, outage{now: o.now}))
 	interval := s.Settings.Duration("failover-interval")
 	next := time.UnixMilli(g.FailoverAt).Add(interval).Sub(o.now)
 	switch {

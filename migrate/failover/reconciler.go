@@ -60,6 +60,7 @@ type serverState struct {
 	rejoin   rejoin
 	foreign  foreignProcess
 	compared comparison
+	lock     lock
 }
 
 func newReconciler(c *Controller, group int) *reconciler {

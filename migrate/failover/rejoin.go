@@ -139,6 +139,9 @@ func (r *reconciler) admit(ctx context.Context, v *survey, a action, conn *resp.
 	case !verdict.Keep:
 		r.endRejoin(a.addr)
 		return nil
+	case g.Rollback != nil && g.Remote(a.addr) && a.request == nil && !r.rejoinOf(g, c).cleared:
+		r.setRejoin(g, c, rejoin{alarm: rolledBackAlarm(g, verdict, a.addr)})
+		return errHeld
 	case r.c.cfg.Keep == nil || r.rejoinOf(g, c).cleared:
 		r.setRejoin(g, c, rejoin{cleared: true})
 		return nil
@@ -298,9 +301,12 @@ func (r *reconciler) follow(ctx context.Context, s *topology.State, a action, ru
 	}
 	// The server may have applied an abandoned promotion, so use the group's epoch, which is higher than that of any such
 	// promotion.
-	err = r.replicateFrom(ctx, c, g.ID, master, r.login(ctx, s, g), g.Epoch)
+	if a.login == nil {
+		a.login = new(r.login(ctx, s, g))
+	}
+	err = r.replicateFrom(ctx, c, g.ID, master, *a.login, g.Epoch)
 	if f := (*fenced)(nil); errors.As(err, &f) && a.request != nil && r.isForeignEpoch(ctx, f.stored) {
-		err = r.replicateFrom(ctx, c, g.ID, master, r.login(ctx, s, g), f.stored)
+		err = r.replicateFrom(ctx, c, g.ID, master, *a.login, f.stored)
 	} else if errors.As(err, &f) && r.isForeignEpoch(ctx, f.stored) {
 		r.noteOnce(ctx, a.addr, slog.LevelWarn, fmt.Sprintf(
 			"server %s cannot become a replica of %s: its epoch %d was set by another cluster; to replace its data, run CODIS.GROUP RESYNC %d %s", a.addr, g.Master, f.stored, g.ID, a.addr))

@@ -43,6 +43,12 @@ const (
 	stepRepair
 	// stepIdentify checks whether a new process has the group's data.
 	stepIdentify
+	// stepConnect is stepFollow for a remote replica, and stepLock replaces that replica's credentials afterwards.
+	stepConnect
+	stepLock
+	// stepHandOver moves the master to the primary site. stepTakeOver does so after a forced promotion of that site.
+	stepHandOver
+	stepTakeOver
 )
 
 // steps describes every step. Each is idempotent, and checks the state again before it changes a server.
@@ -65,6 +71,10 @@ var steps = [...]struct {
 	stepDiverged:  {"record a diverged replica", (*reconciler).recordDiverged},
 	stepRepair:    {"resynchronize a replica", (*reconciler).resync},
 	stepIdentify:  {"identify a server's data", (*reconciler).inspectIdentity},
+	stepConnect:   {"connect a remote replica", (*reconciler).connectRemote},
+	stepLock:      {"guard a remote replica", (*reconciler).lockReplica},
+	stepHandOver:  {"switch over to the primary site", (*reconciler).switchOver},
+	stepTakeOver:  {"take over from a lost site", (*reconciler).takeOverGroup},
 }
 
 // rest returns the delay after a successful step before the same action may run again.
@@ -74,7 +84,7 @@ func (s step) rest(c Config) time.Duration {
 		return c.CareEvery
 	case stepHeartbeat, stepGuard: // aligned to the clock, so that all groups share one wakeup
 		return period.Left(time.Now(), time.Second)
-	case stepNote, stepSuspend, stepRepair, stepIdentify:
+	case stepNote, stepSuspend, stepRepair, stepIdentify, stepConnect:
 		return time.Second
 	case stepRecover:
 		return recoverEvery
@@ -95,6 +105,8 @@ type action struct {
 	// reason explains the step in logs and in the history.
 	reason string
 	kind   topology.PromotionKind // for stepBegin
+	force  bool                   // for stepBegin
+	login  *topology.Credentials  // for stepFollow; nil selects the guard's
 	server topology.Server        // for stepRecord
 	fork   *topology.Fork         // for stepFollow, stepForget and stepBound
 	bound  topology.Bound         // for stepBound
@@ -113,9 +125,9 @@ var promotionKey = key{step: stepPromote}
 
 func (a action) key() key {
 	switch a.step {
-	case stepPromote, stepBegin:
+	case stepPromote, stepBegin, stepHandOver, stepTakeOver:
 		return promotionKey
-	case stepMaster, stepFollow, stepForget:
+	case stepMaster, stepFollow, stepForget, stepConnect:
 		return key{stepFollow, a.addr}
 	case stepHeartbeat, stepGuard, stepBound:
 		return key{step: a.step}

@@ -39,7 +39,7 @@ func position(ctx context.Context, c *pipeline.Conn) (offset, error) {
 // awaitReplicas waits until the target's replicas have all copied data. It polls their offsets, because WAIT also counts external
 // replicas.
 func (m *Mover) awaitReplicas(ctx context.Context, until time.Time) error {
-	if len(m.replicas)+len(m.cfg.Lagging) == 0 {
+	if len(m.replicas)+len(m.cfg.Lagging) == 0 && !m.cfg.Standby {
 		return nil
 	}
 	if until.IsZero() {

@@ -53,6 +53,8 @@ type Config struct {
 	Replicas []resp.ClientOptions
 	// Lagging are the target's other replicas. If reachable, they are considered when the Format is chosen.
 	Lagging []resp.ClientOptions
+	// Standby is set if the target is going to have a replica at another site.
+	Standby bool
 	// Foreign is set for a destination outside the cluster. In that case, the target may be a Redis Cluster master or a Codis node,
 	// and Mark is empty.
 	Foreign *Format

@@ -110,6 +110,8 @@ type Health struct {
 	Follows string
 	// LagBytes is a replica's lag in bytes of the replication stream, or LagUnknown. It is 0 for a master.
 	LagBytes int64
+	// Heartbeat is the last heartbeat that a replica was seen to have. It is zero unless Prober.ReadHeartbeats is on.
+	Heartbeat Heartbeat
 	// CertificateExpiry is when the certificate that the server last presented expires. It is zero without TLS.
 	CertificateExpiry time.Time
 	// CannotPersist reports that the server rejects writes with MISCONF.
@@ -120,6 +122,12 @@ type Health struct {
 	Contact Contact
 	// Err explains a State other than StateUp.
 	Err error
+}
+
+// Heartbeat holds the label and the time of a position.Heartbeat. The server has every write that its master had at that time.
+type Heartbeat struct {
+	Origin string
+	At     time.Time
 }
 
 // Load holds a server's size and activity. Evicted, Hits, Misses and CPU are totals since its start.
@@ -218,6 +226,8 @@ type observation struct {
 	maxMemory int64
 	policy    string
 	sentinels *int
+	// heartbeat is nil unless this probe has read it.
+	heartbeat *Heartbeat
 	// cannotPersist is nil unless this probe sent a PING.
 	cannotPersist *bool
 	// runID and capabilities are set only if this probe queried them.
@@ -243,7 +253,7 @@ func (h Health) restarted(before Health) Health {
 func (h Health) differs(before Health) bool {
 	a, b := h.Replication, before.Replication
 	return h.State != before.State || h.RunID != before.RunID || h.Contact != before.Contact || h.Version != before.Version || (a.Rejected > 0) != (b.Rejected > 0) ||
-		h.Keys < 0 != (before.Keys < 0) || h.Copying != before.Copying || !slices.Equal(h.Followers, before.Followers) ||
+		h.Keys < 0 != (before.Keys < 0) || h.Copying != before.Copying || h.Heartbeat.Origin != before.Heartbeat.Origin || !slices.Equal(h.Followers, before.Followers) ||
 		a.Role != b.Role || a.ReplID != b.ReplID || a.ReplID2 != b.ReplID2 || a.LinkUp != b.LinkUp || a.Syncing != b.Syncing || a.MasterAddr != b.MasterAddr
 }
 
@@ -304,6 +314,9 @@ func (h Health) after(o observation, downFailures int, timeouts Patience) Health
 	}
 	if o.cannotPersist != nil {
 		next.CannotPersist = *o.cannotPersist
+	}
+	if o.heartbeat != nil {
+		next.Heartbeat = *o.heartbeat
 	}
 	if o.sentinels != nil {
 		next.Sentinels = *o.sentinels

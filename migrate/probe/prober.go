@@ -35,6 +35,7 @@ type Prober struct {
 	origin time.Time
 	// interval and timeout are the effective values in nanoseconds. SetPace may make them shorter than those in cfg.
 	interval, timeout atomic.Int64
+	heartbeats        atomic.Bool
 	// changed signals, with capacity one, that a snapshot must be published promptly.
 	changed chan struct{}
 
@@ -123,6 +124,9 @@ func (p *Prober) SetPace(timeouts Patience, frequent func(addr string) bool) {
 		}
 	}
 }
+
+// ReadHeartbeats sets whether probes of replicas read Health.Heartbeat.
+func (p *Prober) ReadHeartbeats(on bool) { p.heartbeats.Store(on) }
 
 func (p *Prober) frequentLocked(addr string) bool { return p.frequent == nil || p.frequent(addr) }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"codis/migrate/fence"
+	"codis/migrate/position"
 	"codis/migrate/redis"
 	"codis/router/resp"
 	"codis/router/secure"
@@ -287,6 +288,9 @@ func (w *watch) queries() []query {
 	} else if !w.master {
 		q[0].args = []string{"INFO"} // Replication.Rejected needs the full INFO output
 	}
+	if !w.master && w.prober.heartbeats.Load() {
+		q = append(q, query{[]string{"GET", fence.HeartbeatKey}, (*observation).readHeartbeat})
+	}
 	if !w.steady || w.probes%fullProbeEvery == 0 {
 		q = append(q, query{[]string{"PING"}, (*observation).readPing})
 	}
@@ -347,6 +351,17 @@ func (o *observation) readPing(addr string, r resp.Reply) {
 		if state, reason := stateOf(addr, err); state == StateLoading || state == StateBusy {
 			o.state, o.err = state, reason
 		}
+	}
+}
+
+// readHeartbeat keeps the previous value if the server hides its data while its master is down.
+func (o *observation) readHeartbeat(_ string, r resp.Reply) {
+	if se := (*resp.ServerError)(nil); errors.As(r.Err(), &se) && se.Code != "LOADING" {
+		return
+	}
+	o.heartbeat = &Heartbeat{}
+	if h := position.ParseHeartbeat(r.Text()); h != nil && h.At != 0 {
+		o.heartbeat = &Heartbeat{h.Origin, time.UnixMilli(h.At)}
 	}
 }
 

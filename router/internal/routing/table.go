@@ -63,7 +63,7 @@ func (t *Table) Password(at Target) string {
 type Route struct {
 	Group  int
 	Master int
-	// Replicas lists the replicas that are currently readable. Nearest lists the usable servers on this host, or else in this zone,
+	// Replicas lists the readable replicas at this site. Nearest lists the usable servers on this host, or else in this zone,
 	// or else all of them.
 	Replicas, Nearest []int
 }
@@ -142,7 +142,7 @@ type Switchover struct {
 
 // Location is where this node runs, for read-from nearest.
 type Location struct {
-	Host, Zone string
+	Host, Zone, Site string
 }
 
 // NewTable builds the table for a state. The caller sets Generation and Users.
@@ -304,8 +304,10 @@ func (t *Table) addGroup(g topology.Group, at Target, health map[string]Health, 
 			if seen.Diverged || g.HasDiverged(server.Addr) {
 				continue
 			}
-			t.Members[g.ID] = append(t.Members[g.ID], cmp.Or(seen.Announced, server.Addr))
-			if !seen.Usable {
+			if !g.Remote(server.Addr) {
+				t.Members[g.ID] = append(t.Members[g.ID], cmp.Or(seen.Announced, server.Addr))
+			}
+			if !seen.Usable || server.Site != here.Site {
 				continue
 			}
 			r.Replicas = append(r.Replicas, index)
@@ -321,15 +323,17 @@ func (t *Table) addGroup(g topology.Group, at Target, health map[string]Health, 
 	return r
 }
 
-// score ranks a server by proximity: 2 on this host, 1 in this zone, and otherwise 0.
+// score ranks a server by proximity: 3 on this host, 2 in this zone, 1 at this site, and otherwise 0.
 func (p Location) score(server topology.Server) int {
-	if host, _, err := net.SplitHostPort(server.Addr); err == nil && host == p.Host {
+	switch host, _, err := net.SplitHostPort(server.Addr); {
+	case server.Site != p.Site:
+		return 0
+	case err == nil && host == p.Host:
+		return 3
+	case p.Zone != "" && server.Zone == p.Zone:
 		return 2
 	}
-	if p.Zone != "" && server.Zone == p.Zone {
-		return 1
-	}
-	return 0
+	return 1
 }
 
 // Role is the role of a server in the table.

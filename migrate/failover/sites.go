@@ -1,0 +1,171 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"codis/migrate/position"
+	"codis/migrate/probe"
+	"codis/migrate/redis"
+	"codis/migrate/tasks"
+	"codis/raftstore/topology"
+)
+
+// SiteCopy describes the best copy of a group's data at a site.
+type SiteCopy struct {
+	// Addr is empty if the site has no server of the group.
+	Addr string
+	// Lag is the age of the newest write that the copy is known to have, or negative if it has no usable data.
+	Lag time.Duration
+	// InSync is the number of the site's servers that replicate from the master now.
+	InSync int
+	// Why is the reason why the copy could not take over, or empty.
+	Why string
+}
+
+// CopyAt returns the best copy of a group's data at a site, according to this node's probes. It is pure.
+func CopyAt(s *topology.State, g topology.Group, site string, seen map[string]probe.Health, now time.Time) SiteCopy {
+	if g.Site() == site {
+		return SiteCopy{Addr: g.Master}
+	}
+	best, inSync := SiteCopy{Lag: -1, Why: "it has no server at this site"}, 0
+	for _, server := range g.At(site) {
+		h, c := seen[server.Addr], SiteCopy{Addr: server.Addr, Lag: -1}
+		if topology.NormalizeLabel(h.Heartbeat.Origin) == s.Label(g.ID) && !h.Heartbeat.At.IsZero() {
+			c.Lag = max(0, now.Sub(h.Heartbeat.At))
+		}
+		switch {
+		case h.State != probe.StateUp && h.State != probe.StateSyncing:
+			c.Why = fmt.Sprintf("%s is %s", server.Addr, h.State)
+		case c.Lag < 0:
+			c.Why = server.Addr + " has not completed a synchronization"
+		case h.Diverged(g):
+			c.Why = server.Addr + " has diverged"
+		case h.LinkUp && h.Follows == g.Master && h.RunID == server.RunID:
+			inSync++
+		}
+		if best.Addr == "" || c.Why == "" && (best.Why != "" || c.Lag < best.Lag) {
+			best = c
+		}
+	}
+	best.InSync = inSync
+	return best
+}
+
+// abandoned reports whether a forced promotion has left the group's master behind, and a server at the new primary site can replace it.
+func (d *decision) abandoned() bool {
+	sites := d.s.Sites
+	if d.g.Site() == sites.Primary || d.g.Promoted >= sites.Forced {
+		return false
+	}
+	c := CopyAt(d.s, d.g, sites.Primary, d.o.seen, d.o.now)
+	return d.o.seen[c.Addr].State.Alive() && (c.Lag >= 0 || !slices.Contains(d.o.masters, d.g.Master))
+}
+
+// handOver plans a switchover to the primary site, once that site has the leader and enough replicas to accept writes.
+func (d *decision) handOver() {
+	site := d.s.Sites.Primary
+	if d.g.Site() == site || d.s.Nodes[d.o.leader].Site != site {
+		return
+	}
+	if c := CopyAt(d.s, d.g, site, d.o.seen, d.o.now); c.InSync > d.s.Settings.Int("durability-replicas") {
+		d.promote(action{step: stepHandOver, addr: c.Addr, reason: fmt.Sprintf("site %s is the primary site", site)})
+	}
+}
+
+// switchOver starts a switchover and executes it.
+func (r *reconciler) switchOver(ctx context.Context, a action) error {
+	s := r.c.store.State()
+	g := s.Groups[r.group]
+	if g.Epoch != a.epoch {
+		return tasks.ErrStale
+	}
+	if err := r.ready(ctx, s, g, a.addr); err != nil {
+		return err
+	}
+	if err := r.checkPromotion(ctx, s, g, Step{Addr: a.addr}); err != nil {
+		return err
+	}
+	a.kind = topology.PromotionSwitchover
+	return r.begin(ctx, a)
+}
+
+// takeOverGroup promotes the newest copy at the primary site after a forced promotion. If that copy still replicates from the old
+// master, it first tries a switchover, which loses nothing.
+func (r *reconciler) takeOverGroup(ctx context.Context, a action) error {
+	s := r.c.store.State()
+	g := s.Groups[r.group]
+	if g.Epoch != a.epoch {
+		return tasks.ErrStale
+	}
+	v := &survey{s: s, g: g, seen: map[string]probe.Health{g.Master: {Failures: 1}}} // do not wait long for the old master
+	addrs := []string{g.Master}
+	for _, server := range g.At(s.Sites.Primary) {
+		addrs = append(addrs, server.Addr)
+	}
+	v.inspect(ctx, addrs...)
+	best, err := newestCopy(v, addrs[1:])
+	if err != nil {
+		return err
+	}
+	a.addr, a.reason = best.addr, fmt.Sprintf("site %s was promoted by force", s.Sites.Primary)
+	if best.mirrors(v.copies[g.Master]) && r.state().failure == "" {
+		return r.switchOver(ctx, a)
+	}
+	if err := v.check(Step{Action: StepPromote, Addr: a.addr, Force: true}).Refusal; err != nil {
+		return err
+	}
+	if best.Syncing { // end the transfer, which would otherwise last until repl-timeout
+		if err := r.stopTransfer(ctx, a); err != nil {
+			return err
+		}
+	}
+	lineage := v.copyOf(g.Servers[indexOf(g, a.addr)]).Lineage
+	for _, revert := range s.Unconfirmed(g.ID) {
+		if b, _ := s.Jobs[revert.Job].Batch(revert.Epoch); !lineage.Has(position.Point(*b.Unconfirmed)) {
+			if err := r.commit(ctx, revert); err != nil {
+				return err
+			}
+		}
+	}
+	a.kind, a.force = topology.PromotionFailover, true
+	return r.begin(ctx, a)
+}
+
+// newestCopy returns the inspected server with the most recent data. A server without a heartbeat qualifies only if the group has no
+// slots.
+func newestCopy(v *survey, addrs []string) (dataCopy, error) {
+	var copies []dataCopy
+	for _, addr := range addrs {
+		c := v.copies[addr]
+		if h := c.at.Heartbeat; c.readable() && (h != nil && h.Origin == v.s.Label(v.g.ID) || !slices.Contains(masters(v.s), v.g.Master)) {
+			copies = append(copies, c)
+		}
+	}
+	if copies == nil {
+		return dataCopy{}, errors.New("no server at the primary site has its data")
+	}
+	rank := func(c dataCopy) []int64 {
+		h, intact := cmp.Or(c.at.Heartbeat, &position.Heartbeat{}), int64(1)
+		if c.diverged(criteria{diverged: v.g.Diverged}) {
+			intact = 0
+		}
+		return []int64{intact, int64(h.Epoch), h.Offset, c.at.Offset}
+	}
+	return slices.MaxFunc(copies, func(a, b dataCopy) int { return slices.Compare(rank(a), rank(b)) }), nil
+}
+
+func (r *reconciler) stopTransfer(ctx context.Context, a action) error {
+	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
+	defer cancel()
+	_, c, err := r.open(ctx, a)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return r.send(ctx, c, roleChange{epoch: a.epoch, follow: &redis.Target{Addr: nowhere}, confirm: r.unchanged(a)})
+}
