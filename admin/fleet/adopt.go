@@ -108,6 +108,9 @@ func (v View) holder(m topology.ManagedServer) string {
 func (t *term) expireAwaited(ctx context.Context, s *topology.State, now time.Time) (waiting []string) {
 	since, grace := map[string]time.Time{}, s.Settings.Duration("server-replace-after")
 	for _, id := range s.Fleet.Awaited {
+		if s.Sites.IsFormer(id) { // it may still serve clients, so only an operator can give up on it
+			continue
+		}
 		if since[id] = t.awaited[id]; since[id].IsZero() {
 			since[id] = now
 		}

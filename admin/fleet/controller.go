@@ -153,10 +153,10 @@ func (c *Controller) Run(ctx context.Context, ops Operations) {
 func (t *term) observe(v View, now time.Time) View {
 	v.gone, v.stalled, v.failures = map[string]bool{}, map[string]bool{}, map[string]string{}
 	down, unready := map[string]time.Time{}, map[string]time.Time{}
-	grace := v.State.Settings.Duration("server-replace-after")
+	grace, away := v.State.Settings.Duration("server-replace-after"), v.away()
 	for _, m := range v.State.Fleet.Servers {
 		h, status := v.Health[m.Addr], v.Status(m)
-		if m.Phase != topology.ServerMember || v.Condition(m) == plan.Ready {
+		if m.Phase != topology.ServerMember || v.Condition(m) == plan.Ready || away[v.siteOf(m)] {
 			continue
 		}
 		unready[m.ID] = cmp.Or(t.unready[m.ID], now)

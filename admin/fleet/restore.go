@@ -42,7 +42,7 @@ func (v View) Restore(r Restore) (Change, error) {
 	empty := v.with(l)
 	empty.State.Fleet.Servers = nil // those of an earlier attempt are removed first
 	c := empty.cluster()
-	c.SpreadServers = true
+	c.SpreadServers, c.Standby = true, "" // the standby's replicas are added afterwards
 	if c, err = plan.Outcome(c); err != nil {
 		return Change{}, operation.Refuse(topology.CodeBusy, "or choose another layout with --groups and --replicas", "%v", err)
 	}

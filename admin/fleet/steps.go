@@ -97,9 +97,9 @@ func (t *term) attach(ctx context.Context, s *topology.State, m topology.Managed
 
 func (t *term) detach(ctx context.Context, v View, m topology.ManagedServer) error {
 	s, g := v.State, v.State.Groups[m.Group]
-	replicas := min(max(s.Fleet.Replicas, int(s.Settings.Int("durability-replicas"))), len(g.Servers)-2)
-	if v.orphaned(m) && v.Condition(m) == plan.Unavailable {
-		replicas = 0 // the server has no usable data, so detaching it costs no redundancy
+	replicas := min(max(s.Fleet.Replicas, int(s.Settings.Int("durability-replicas"))), len(g.Local().Servers)-2)
+	if v.orphaned(m) && v.Condition(m) == plan.Unavailable || g.Remote(m.Addr) {
+		replicas = 0 // the server could not take over in a failover, so detaching it costs no redundancy
 	}
 	verdict := failover.Assess(ctx, s, g.ID, failover.Step{Action: failover.StepDetach, Addr: m.Addr, Replicas: replicas, Durable: true}, v.Health)
 	if verdict.Refusal != nil {

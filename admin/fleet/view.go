@@ -52,7 +52,7 @@ func (v View) orphaned(m topology.ManagedServer) bool {
 // removed reports whether a node has left the cluster and is not expected to return.
 func (v View) removed(node string) bool {
 	_, member := v.State.Nodes[node]
-	return !member && !v.State.Fleet.Awaits(node)
+	return !member && !v.State.Awaits(node)
 }
 
 // Machines returns the IDs of the nodes that run servers or offer to, sorted.
@@ -137,6 +137,7 @@ func (v View) cluster() plan.Cluster {
 	c := plan.Cluster{
 		Replicas: f.Replicas, Durability: int(v.State.Settings.Int("durability-replicas")), Rebalance: f.Task.Rebalance,
 		SpreadServers: f.Task.Running() && f.Task.Kind == topology.TaskScale, SpreadMasters: f.Spread || f.Task.Running(),
+		Primary: v.State.Sites.Primary, Standby: v.State.Sites.Standby, Away: v.away(),
 	}
 	index := map[string]int{}
 	for _, id := range v.Machines() {
@@ -146,7 +147,7 @@ func (v View) cluster() plan.Cluster {
 		node := v.State.Nodes[id]
 		report, up := v.Reports[id]
 		_, drained := f.Drains[id]
-		machine := plan.Machine{ID: id, Host: hostOf(node.Addr), Zone: node.Zone, Capacity: report.Capacity, Drained: drained, Problem: cmp.Or(report.Problem, v.failures[id])}
+		machine := plan.Machine{ID: id, Host: hostOf(node.Addr), Zone: node.Zone, Site: v.siteOfNode(id), Capacity: report.Capacity, Drained: drained, Problem: cmp.Or(report.Problem, v.failures[id])}
 		if !up {
 			machine.Problem = "unreachable"
 		}
@@ -180,14 +181,14 @@ func (v View) group(id int, members []topology.ManagedServer, machines map[strin
 	f := v.State.Fleet
 	group := plan.Group{ID: id, Empty: slotsOf(v.State, id) == 0, Remove: slices.Contains(f.Task.Remove, id), Unfit: map[int]bool{}}
 	g, exists := v.State.Groups[id]
-	if exists {
+	if group.Site = cmp.Or(g.Site(), v.State.Sites.Primary); exists {
 		group.Master, group.Problem = g.Master, v.problem(g) // an external master has no server ID, so use its address
 	}
 	data := v.release(g.Master)
 	for _, m := range members {
 		replaced := slices.ContainsFunc(members, func(o topology.ManagedServer) bool { return o.Replaces == m.ID })
 		s := plan.Server{
-			ID: m.ID, Machine: machines[m.Node], State: v.Condition(m), Outdated: slices.Contains(f.Task.Pending, m.ID),
+			ID: m.ID, Site: v.siteOf(m), Machine: machines[m.Node], State: v.Condition(m), Outdated: slices.Contains(f.Task.Pending, m.ID),
 			Leaving: replaced || v.gone[m.ID] || f.Drains[m.Node].All,
 			Newer: slices.ContainsFunc(members, func(o topology.ManagedServer) bool {
 				own := cmp.Or(v.release(o.Addr), v.Status(o).Release) // after a restart, a report may be older than the probe
@@ -241,10 +242,10 @@ func (v View) needed(m topology.ManagedServer, drains map[string]topology.Drain)
 	return v.readyWithout(m, drains) <= v.State.Settings.Int("durability-replicas")
 }
 
-// readyWithout counts the other ready servers of m's group. It omits those on drained nodes, which are about to go down.
+// readyWithout counts the other ready servers of m's group at its master's site. It omits those on drained nodes, which are about to go down.
 func (v View) readyWithout(m topology.ManagedServer, drains map[string]topology.Drain) (others int) {
 	for _, o := range v.State.Fleet.Servers {
-		if _, drained := drains[o.Node]; !drained && o.ID != m.ID && o.Group == m.Group && o.Active() && v.Condition(o) == plan.Ready {
+		if _, drained := drains[o.Node]; !drained && o.ID != m.ID && o.Group == m.Group && o.Active() && v.Condition(o) == plan.Ready && !v.State.Groups[o.Group].Remote(o.Addr) {
 			others++
 		}
 	}
@@ -276,8 +277,10 @@ func (v View) Settled() bool {
 
 // Unconfirmed describes the conditions of Settled that the planner does not wait for, at most one per node.
 func (v View) Unconfirmed() (lines []string) {
+	away := v.away()
 	for _, m := range v.State.Fleet.Servers {
 		switch status := v.Status(m); {
+		case away[v.siteOf(m)]:
 		case m.Active() && (status.PID == 0 || status.RunID != v.Health[m.Addr].RunID):
 			lines = append(lines, fmt.Sprintf("waiting for node %s to report that its servers are running", m.Node))
 		case !m.Active() && v.removed(m.Node) && !v.attached(m):

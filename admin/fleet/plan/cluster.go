@@ -19,11 +19,14 @@ type Cluster struct {
 	Rebalance bool
 	// SpreadServers and SpreadMasters permit steps that only improve the balance.
 	SpreadServers, SpreadMasters bool
+	// Primary and Standby name sites, and are empty if there is none. No step is planned for the unreachable sites in Away.
+	Primary, Standby string
+	Away             map[string]bool
 }
 
 // Machine is a node that can run servers.
 type Machine struct {
-	ID, Host, Zone string
+	ID, Host, Zone, Site string
 	// Capacity is how many servers it may run. Stopping counts those that have left their groups but still run.
 	Capacity, Stopping int
 	// Problem is the reason why the machine cannot take servers, or empty if it can.
@@ -50,6 +53,12 @@ type Group struct {
 	Remove bool
 	// Unfit is the set of machines whose Redis version cannot read the group's data.
 	Unfit map[int]bool
+	// Site is the site of the master, or the primary site if the group has yet to be created.
+	Site string
+
+	// Cluster.at sets remote if the master is at another site, and copies to the number of servers that the group then needs.
+	remote bool
+	copies int
 }
 
 // NoMachine is the Machine of a server that no node supervises.
@@ -57,7 +66,7 @@ const NoMachine = -1
 
 // Server is a server of a group.
 type Server struct {
-	ID string
+	ID, Site string
 	// Machine is an index into Cluster.Machines, or NoMachine.
 	Machine int
 	State   State

@@ -29,8 +29,8 @@ type planner struct {
 	restarting int
 }
 
-// Next returns the steps that are safe now. It does not modify c.
-func Next(c Cluster) Round {
+// next is Next for one site.
+func next(c Cluster) Round {
 	p := newPlanner(c)
 	// Plan the groups with the fewest copies first, because only one full sync runs at a time.
 	for _, urgent := range []bool{true, false} {
@@ -91,10 +91,13 @@ func (p *planner) drained(s Server) bool {
 // it without a master, or with too few replicas to acknowledge writes.
 func (p *planner) size(g *Group) int {
 	size, essential := p.Replicas+1, p.Durability+1+g.count(func(s Server) bool { return staying(s) && p.drained(s) })
+	if g.remote {
+		size, essential = g.copies, 0
+	}
 	if g.Remove {
 		size = min(size, g.count(staying))
 	}
-	if g.ID == p.restarting {
+	if g.ID == p.restarting && !g.remote {
 		essential++
 	}
 	return max(size, essential)
@@ -102,7 +105,7 @@ func (p *planner) size(g *Group) int {
 
 // group plans the next step of one group.
 func (p *planner) group(g *Group) {
-	if g.Problem != "" {
+	if g.Problem != "" && (!g.remote || g.copies+len(g.Servers) > 0) {
 		p.Waiting = append(p.Waiting, fmt.Sprintf("group %d: %s", g.ID, g.Problem))
 		return
 	}
@@ -124,6 +127,8 @@ func (p *planner) group(g *Group) {
 		p.grow(g, missing)
 	case g.Master == "" && g.count(func(s Server) bool { return s.State == Starting }) == 0 && p.successor(g, Started) != nil:
 		p.step(AddGroup, g, p.successor(g, Started))
+	case unready != nil && g.remote && missing < 0 && unready.State != Starting: // spare the link its full sync
+		p.step(Detach, g, unready)
 	case unready != nil:
 		p.wait(g, unready)
 	case g.ID == p.restarting:

@@ -36,7 +36,7 @@ func (p *planner) overlap(g *Group, machine int, except string) (score int) {
 }
 
 // Place returns the best machine for the first server of a group, or NoMachine.
-func (c Cluster) Place() int { return newPlanner(c).place(&Group{}) }
+func (c Cluster) Place() int { return newPlanner(c.at(c.Primary)).place(&Group{}) }
 
 // place returns the best machine for another server of a group, or NoMachine. Among equally loaded machines it prefers the zone and
 // host with the most free capacity, so that the remaining capacity is not concentrated in one zone or host.

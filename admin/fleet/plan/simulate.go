@@ -29,6 +29,9 @@ func (c *Cluster) converge() ([]Step, error) {
 	var steps []Step
 	for len(steps) < maxSteps {
 		round := Next(*c)
+		if len(round.Steps) == 0 && c.handOver() {
+			continue
+		}
 		if len(round.Steps) == 0 && len(round.NoRoom) > 0 {
 			return steps, errors.New(c.Shortage(round.NoRoom))
 		}
@@ -83,7 +86,7 @@ func (c *Cluster) apply(step Step, id string) {
 		if s != nil {
 			s.Leaving = true
 		}
-		g.Servers = append(g.Servers, Server{ID: id, Machine: step.Machine, State: Started})
+		g.Servers = append(g.Servers, Server{ID: id, Site: c.Machines[step.Machine].Site, Machine: step.Machine, State: Started})
 	case AddGroup, Promote:
 		g.Master, s.State = s.ID, Ready
 	case Attach, Restart:
@@ -95,8 +98,8 @@ func (c *Cluster) apply(step Step, id string) {
 	}
 }
 
-// Shortage explains why the groups of Round.NoRoom do not fit, and what to do.
-func (c Cluster) Shortage(groups []int) string {
+// shortage is Shortage for one site.
+func (c Cluster) shortage(groups []int) string {
 	p, missing := newPlanner(c), 0
 	var first *Group
 	for i := range slices.Backward(c.Groups) {
@@ -117,7 +120,7 @@ func (c Cluster) Shortage(groups []int) string {
 			nodes, capacity = nodes+1, capacity+m.Capacity
 		}
 	}
-	drained := first.count(func(s Server) bool { return staying(s) && p.drained(s) })
+	drained := first.count(func(s Server) bool { return staying(s) && p.drained(s) && !first.remote })
 	need, fix := fmt.Sprintf("group %d needs %d on different nodes", first.ID, p.size(first)), "add a node with --servers"
 	if drained > 0 {
 		need = fmt.Sprintf("group %d needs %d on nodes that are not drained", first.ID, p.size(first)-drained)
@@ -125,7 +128,7 @@ func (c Cluster) Shortage(groups []int) string {
 	if nodes >= p.size(first)-drained {
 		fix += ", or raise --servers on existing nodes"
 	}
-	if p.size(first) > c.Replicas+1 {
+	if p.size(first) > c.Replicas+1 && !first.remote {
 		need += ", including a temporary replica to keep accepting writes"
 		if c.Durability > 0 {
 			fix += ", or lower durability-replicas"

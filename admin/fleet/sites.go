@@ -1,0 +1,44 @@
+package fleet
+
+import (
+	"cmp"
+
+	"codis/raftstore/topology"
+)
+
+// away returns the sites, other than the primary, from which no node reports. That is usually a broken link, so their servers are
+// neither replaced nor waited for.
+func (v View) away() map[string]bool {
+	away := map[string]bool{}
+	for _, site := range v.State.SiteNames() {
+		away[site] = site != v.State.Sites.Primary
+	}
+	for id := range v.Reports {
+		delete(away, v.State.Nodes[id].Site)
+	}
+	return away
+}
+
+// siteOfNode also covers a node that is no longer a member, through its servers.
+func (v View) siteOfNode(id string) string {
+	site := v.State.SiteOf(id)
+	for _, m := range v.State.Fleet.Servers {
+		if site == "" && m.Node == id {
+			site = recordOf(v.State.Groups[m.Group], m.Addr).Site
+		}
+	}
+	return cmp.Or(site, v.State.Sites.Primary)
+}
+
+func (v View) siteOf(m topology.ManagedServer) string {
+	return cmp.Or(recordOf(v.State.Groups[m.Group], m.Addr).Site, v.State.SiteOf(m.Node), v.State.Sites.Primary)
+}
+
+// WithSites returns the steps that would follow if the sites had the given roles, or an error if the servers would not fit.
+func WithSites(primary, standby string) Request {
+	return func(v View) (Change, error) {
+		v = v.with(v.State.Fleet.Layout)
+		v.State.Sites.Primary, v.State.Sites.Standby = primary, standby
+		return v.simulate(changeTo(v.State.Fleet.Layout, ""))
+	}
+}
