@@ -44,6 +44,8 @@ type Config struct {
 	Redis    Redis
 	Safety   Safety
 	Secrets  SecretSources
+	// TakeOver is required if the cluster has sites.
+	TakeOver TakeOver
 	// Fleet controls the managed servers. It may be nil.
 	Fleet *fleet.Controller
 	// Health returns the local probe results by server address. A server's role is unknown if it was observed before the group's
@@ -286,7 +288,7 @@ type none struct{}
 func Operations() []*Operation {
 	var list []*Operation
 	for _, topic := range [][]Operation{infoOperations(), slotOperations(), nodeOperations(), drainOperations(), groupOperations(), keptOperations(), scaleOperations(), serverOperations(), assignOperations(),
-		migrateOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), secretOperations(), historyOperations(), requestOperations(), importOperations(), backupOperations(), restoreOperations(), helpOperations()} {
+		migrateOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), secretOperations(), siteOperations(), historyOperations(), requestOperations(), importOperations(), backupOperations(), restoreOperations(), helpOperations()} {
 		for _, op := range topic {
 			op.Args = operation.ArgsOf(op.Do.Request, nil)
 			list = append(list, &op)

@@ -62,10 +62,11 @@ func (o *Ops) groupAdd(ctx context.Context, who Caller, r NewGroup) (done Notes,
 
 // Attach is the request of CODIS.GROUP ATTACH.
 type Attach struct {
-	ID     GroupID `syntax:"gid" json:"id" doc:"Group"`
-	Addr   Addr    `syntax:"addr" json:"addr" doc:"host:port"`
-	Force  bool    `syntax:"[FORCE]" json:"force" doc:"Overwrite the server's data, and detach it from its current master"`
-	DryRun bool    `syntax:"[DRYRUN]" json:"dry_run" doc:"Check the server and show what would be deleted, without changing anything"`
+	ID     GroupID  `syntax:"gid" json:"id" doc:"Group"`
+	Addr   Addr     `syntax:"addr" json:"addr" doc:"host:port"`
+	Force  bool     `syntax:"[FORCE]" json:"force" doc:"Overwrite the server's data, and detach it from its current master"`
+	DryRun bool     `syntax:"[DRYRUN]" json:"dry_run" doc:"Check the server and show what would be deleted, without changing anything"`
+	Site   SiteName `syntax:"[SITE site]" json:"site" doc:"The server's site; default: the primary site"`
 }
 
 // groupAttach validates a server and adds it to a group as a replica. An empty master is first configured to replicate from the
@@ -79,6 +80,9 @@ func (o *Ops) groupAttach(ctx context.Context, who Caller, r Attach) (done Notes
 	if id, _, ok := state.FindServer(addr); ok && id == g.ID {
 		return done, operation.Refuse(topology.CodeExists, "", "server %s is already in group %d", addr, g.ID)
 	}
+	if err := checkSite(state, r.Site); err != nil {
+		return done, err
+	}
 	a := &backend.Attacher{Redis: o.cfg.Redis, State: state, Auth: g.Auth, Force: r.Force}
 	facts, err := o.cfg.Redis.Inspect(ctx, a.Target(g.Master))
 	if err != nil {
@@ -91,7 +95,9 @@ func (o *Ops) groupAttach(ctx context.Context, who Caller, r Attach) (done Notes
 	if err := a.Replicate(ctx); err != nil {
 		return done, err
 	}
-	if err := o.attach(ctx, who, g, a.Servers()[0]); err != nil {
+	server := a.Servers()[0]
+	server.Site = string(r.Site)
+	if err := o.attach(ctx, who, g, server); err != nil {
 		return done, a.WrapError(err)
 	}
 	a.AwaitSync(ctx)

@@ -80,6 +80,11 @@ func groupOperations() []Operation {
 		Help:     "Set a server's zone, for reads from the nearest server",
 		About:    `An empty zone "" clears it.`,
 		Examples: []string{"codis group zone 1 10.0.0.4:6379 eu-west-1a"},
+	}, {
+		Name: "CODIS.GROUP", Sub: "SITE", HTTP: "setSite PUT /groups/{id}/servers/{addr}/site", Do: operation.Change((*Ops).groupSite),
+		Help:     "Assign an external replica to a site",
+		About:    "A replica at another site than its master is never promoted automatically, and does not count for durability-replicas.",
+		Examples: []string{"codis group site 1 10.1.0.4:6379 west"},
 	}}
 }
 
@@ -167,6 +172,7 @@ type Server struct {
 	Evicted   *int64  `json:"evicted_keys" doc:"Keys evicted since the server started"`
 	Error     Text    `json:"error" resp:"-" doc:"Why the state is not up"`
 	Node      string  `json:"node,omitempty" resp:"-" doc:"The node that runs a managed server"`
+	Site      string  `json:"site,omitempty" resp:"-"`
 
 	CertificateExpiresAt *int64 `json:"certificate_expires_at" resp:"-" doc:"Expiry of the TLS certificate that it last presented, in Unix milliseconds; null without TLS"`
 }
@@ -231,7 +237,7 @@ func groupsOf(s *topology.State, health map[string]probe.Health) List[Group] {
 
 func serverOf(srv topology.Server, g topology.Group, h probe.Health, seen bool) Server {
 	master := srv.Addr == g.Master
-	s := Server{Addr: srv.Addr, Role: "replica", Zone: srv.Zone, Version: srv.Version, RunID: srv.RunID, ReplID: srv.ReplID, State: "unknown"}
+	s := Server{Addr: srv.Addr, Role: "replica", Zone: srv.Zone, Site: srv.Site, Version: srv.Version, RunID: srv.RunID, ReplID: srv.ReplID, State: "unknown"}
 	if master {
 		s.Role = "master"
 	}
@@ -321,7 +327,7 @@ func (o *Ops) groupDetach(ctx context.Context, who Caller, r detachment) (done N
 	var verdict failover.Assessment
 	err = o.changeGroup(ctx, who, group, func(state *topology.State, g topology.Group) (topology.Body, error) {
 		holder, _, known := state.FindServer(addr)
-		last := known && holder == group && addr != g.Master && len(g.Servers) == 2
+		last := known && holder == group && addr != g.Master && !g.Remote(addr) && len(g.Local().Servers) == 2
 		if last && !r.Force && warning.SlotsPerGroup(state)[group] > 0 {
 			return nil, operation.Refuse(topology.CodeBusy, "attach another replica first, or use FORCE",
 				"server %s is the only replica of group %d, which would lose its redundancy", addr, group)

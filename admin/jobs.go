@@ -37,6 +37,9 @@ func jobOperations() []Operation {
 		Name: "CODIS.JOB", Sub: "FORCE", SubAt: 2, HTTP: "forceJob POST /jobs/{id}/force", Do: operation.Change((*Ops).jobForce),
 		Help: "Finish a format 4 migration after a server lost its record of migrated keys; keys on the target win, and deleted keys may reappear",
 	}, {
+		Name: "CODIS.JOB", Sub: "SKIP-STANDBY", SubAt: 2, HTTP: "skipStandby POST /jobs/{id}/skip-standby", Do: operation.Change((*Ops).jobSkipStandby),
+		Help: "Delete migrated keys without waiting for the standby site; a disaster before it catches up can lose them all",
+	}, {
 		Name: "CODIS.JOB", Sub: "LIMIT", SubAt: 2, HTTP: "limitJob PATCH /jobs/{id}", Do: operation.Change((*Ops).jobLimit),
 		Help: "Change a job's rate limits", Examples: []string{"codis job 42 limit --keys 5000 --bytes 2mb"},
 	}, {
@@ -295,6 +298,10 @@ func (o *Ops) jobForce(ctx context.Context, who Caller, r jobRequest) (done Note
 	}
 	done.Addf("keys on the target count as migrated, and the rest continue: keys deleted on the target may reappear with older values")
 	return done, nil
+}
+
+func (o *Ops) jobSkipStandby(ctx context.Context, who Caller, r jobRequest) (Notes, error) {
+	return Notes{}, o.propose(ctx, who, topology.JobSkipStandby{ID: uint64(r.ID)})
 }
 
 // Limits is the request of CODIS.JOB LIMIT. Omitted limits are unchanged.

@@ -46,6 +46,7 @@ type Node struct {
 	PeerAddr string `json:"peer_addr"`
 	HTTPAddr string `json:"http_addr"`
 	Zone     string `json:"zone"`
+	Site     string `json:"site,omitempty" resp:"-"`
 	Version  string `json:"version"`
 	JoinedAt int64  `json:"joined_at" doc:"Unix milliseconds"`
 	Self     bool   `json:"self" doc:"Whether this is the queried node"`
@@ -88,7 +89,7 @@ func (o *Ops) nodes(ctx context.Context, who Caller, _ none) (List[Node], error)
 	var list List[Node]
 	for _, id := range sortedKeys(state.Nodes) {
 		n, fromLeader := state.Nodes[id], leaders[id]
-		row := Node{ID: id, Role: "nonvoter", Voter: n.Voter, Addr: n.Addr, PeerAddr: n.PeerAddr, HTTPAddr: n.HTTPAddr, Zone: n.Zone,
+		row := Node{ID: id, Role: "nonvoter", Voter: n.Voter, Addr: n.Addr, PeerAddr: n.PeerAddr, HTTPAddr: n.HTTPAddr, Zone: n.Zone, Site: n.Site,
 			Version: n.Version, JoinedAt: n.JoinedAt, Self: id == status.ID,
 			RenewedMSAgo: fromLeader.RenewedMSAgo, AckedEpoch: fromLeader.AckedEpoch, LeaseLeftMS: fromLeader.LeaseLeftMS, Up: fromLeader.Up, Figures: fromLeader.Figures}
 		switch {
@@ -167,7 +168,7 @@ type nodeRemoval struct {
 }
 
 func (o *Ops) nodeRemove(ctx context.Context, who Caller, r nodeRemoval) (done Notes, err error) {
-	if o.cfg.Store.State().Fleet.Awaits(r.ID) {
+	if o.cfg.Store.State().Awaits(r.ID) {
 		done.Addf("the cluster no longer waits for node %s, and replaces its managed servers", r.ID)
 		return done, o.cfg.Store.RemoveNode(ctx, raftstore.Removal{ID: r.ID, Who: who.Name})
 	}

@@ -133,7 +133,7 @@ func (g *orphanGuard) permit() (keyspace.Permit, error) {
 	if left <= 0 {
 		return keyspace.Permit{}, errNoLease
 	}
-	p := keyspace.Permit{Placement: state.Placement(), Left: min(left, maxPermit), Epoch: group.Epoch, Replicas: len(group.Servers) - 1}
+	p := keyspace.Permit{Placement: state.Placement(), Left: min(left, maxPermit), Epoch: group.Epoch, Replicas: len(group.Local().Servers) - 1}
 	if group.Promotion != nil {
 		p.Epoch = group.Promoted // writing the pending promotion's epoch to the master would mark that promotion as complete
 	}

@@ -128,7 +128,9 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 		return nil, err
 	}
 	timeout := [...]time.Duration{TakesNodes: o.cfg.Timeout, TakesServers: o.cfg.AttachTimeout, TakesKeys: o.cfg.ScanTimeout}[op.Takes]
+	local, _ := request.(interface{ leaderless() bool })
 	switch {
+	case local != nil && local.leaderless():
 	case op.Leader && !who.user.MayReadAll() && o.cfg.Store.State().Format < 7: // the leader would not redact its reply
 	case op.Leader:
 		if reply, ok := o.queryLeader(ctx, who, args); ok {

@@ -87,6 +87,7 @@ type Machine struct {
 	operation.Named
 	Node     string              `json:"node"`
 	Zone     string              `json:"zone"`
+	Site     string              `json:"site,omitempty" resp:"-"`
 	Up       bool                `json:"up" doc:"Whether the node reports to the leader"`
 	Capacity int                 `json:"capacity" doc:"Value of --servers"`
 	Memory   int64               `json:"memory_bytes"`
@@ -128,7 +129,7 @@ func (o *Ops) servers(context.Context, Caller, none) (Fleet, error) {
 	}
 	for _, id := range v.Machines() {
 		r, up := v.Reports[id]
-		machine := Machine{Node: id, Zone: v.State.Nodes[id].Zone, Up: up, Capacity: r.Capacity, Memory: r.Memory, Version: Text(r.Release),
+		machine := Machine{Node: id, Zone: v.State.Nodes[id].Zone, Site: v.State.SiteOf(id), Up: up, Capacity: r.Capacity, Memory: r.Memory, Version: Text(r.Release),
 			Drained: f.Live && v.Drained(id), Problem: Text(r.Problem)}
 		if drain, draining := layout.Drains[id]; drain.All {
 			machine.Drain = "all"

@@ -61,6 +61,11 @@ func TestRequestsBecomeCommands(t *testing.T) {
 		{"POST /groups/2/recreate", `{"force":true}`, "CODIS.SERVER RECREATE 2 FORCE"},
 		{"GET /servers/settings", "", "CODIS.SERVER.CONFIG GET *"},
 		{"POST /servers/settings", `{"name":"hz","value":"20"}`, "CODIS.SERVER.CONFIG SET hz 20"},
+		{"GET /sites", "", "CODIS.SITES"},
+		{"POST /sites/west/standby", "", "CODIS.SITE STANDBY west"},
+		{"POST /sites/west/promote", `{"force":true,"dry_run":true}`, "CODIS.SITE PROMOTE west FORCE DRYRUN"},
+		{"PUT /groups/2/servers/h:1/site", `{"site":"west"}`, "CODIS.GROUP SITE 2 h:1 west"},
+		{"POST /jobs/7/skip-standby", "", "CODIS.JOB 7 SKIP-STANDBY"},
 		{"GET /secrets", "", "CODIS.SECRETS"},
 		{"POST /secrets/cluster/rotate", `{"force":true}`, "CODIS.SECRET ROTATE cluster FORCE"},
 		{"POST /tokens", `{"valid":"15m"}`, "CODIS.NODE TOKEN VALID 15m"},
@@ -112,7 +117,7 @@ func TestRequestsBecomeCommands(t *testing.T) {
 		commands[path] = true
 	}
 	for _, rt := range routes() {
-		example := strings.NewReplacer("/jobs/{id}", "/jobs/7", "/groups/{id}", "/groups/2", "/kept/{id}", "/kept/c1", "/nodes/{id}", "/nodes/n2", "{addr}", "h:1", "/users/{name}", "/users/ann", "/rules/{name}", "/rules/r", "/secrets/{name}", "/secrets/cluster").Replace(rt.pattern)
+		example := strings.NewReplacer("/jobs/{id}", "/jobs/7", "/groups/{id}", "/groups/2", "/kept/{id}", "/kept/c1", "/nodes/{id}", "/nodes/n2", "{addr}", "h:1", "/users/{name}", "/users/ann", "/rules/{name}", "/rules/r", "/secrets/{name}", "/secrets/cluster", "/sites/{name}", "/sites/west").Replace(rt.pattern)
 		if rt.forms != nil && !commands[rt.method+" "+example] {
 			t.Errorf("%s %s was not tried", rt.method, rt.pattern)
 		}

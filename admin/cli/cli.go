@@ -65,7 +65,7 @@ func pathOf(op *admin.Operation) []string { return strings.Split(strings.ToLower
 
 // familyHelp describes the commands that only have subcommands.
 var familyHelp = map[string]string{
-	"node": "Manage nodes", "group": "Manage groups", "config": "Manage cluster settings", "user": "Manage users", "secret": "Rotate secrets",
+	"node": "Manage nodes", "group": "Manage groups", "config": "Manage cluster settings", "user": "Manage users", "secret": "Rotate secrets", "site": "Manage the standby site",
 	"colocate": "Manage co-location rules", "server": "Maintain managed servers", "server config": "Configure managed servers",
 }
 
@@ -248,7 +248,7 @@ func (v *verb) flags() (list []ucli.Flag) {
 			}
 		}
 	}
-	if hasResult[admin.Planned](v) || hasResult[admin.Rotation](v) {
+	if hasResult[admin.Planned](v) || hasResult[admin.Rotation](v) || hasResult[admin.SiteChange](v) {
 		add(&ucli.BoolFlag{Name: "no-wait", Usage: "Return once the work has started, instead of showing its progress"})
 	}
 	if v.watchable() {
@@ -313,6 +313,8 @@ func (v *verb) run(s *session, args []string) error {
 		return s.submitAndFollow(op, command)
 	case hasResult[admin.Rotation](v) && !s.c.Bool("no-wait"):
 		return s.rotateAndFollow(op, command)
+	case hasResult[admin.SiteChange](v) && !s.c.Bool("dry-run") && !s.c.Bool("no-wait"):
+		return s.changeSitesAndFollow(op, command)
 	case op.Name == "CODIS.GROUP" && slices.Contains([]string{"PROMOTE", "REPLACE", "RESYNC", "ATTACH"}, op.Sub) && s.c.Bool("force") && !s.c.Bool("dry-run") && !s.json:
 		s.showLoss(op, command)
 	case op.Sub == "WAIT":

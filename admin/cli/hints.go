@@ -76,7 +76,7 @@ func toCLISyntax(text string) string {
 }
 
 // namedObjects lists the nouns that are followed by a user-chosen name.
-var namedObjects = []string{"user", "rule", "script", "node", "zone"}
+var namedObjects = []string{"user", "rule", "script", "node", "zone", "site"}
 
 // ruleKeywords lists the keywords that are rewritten as flags only within CODIS.COLOCATE ADD, because they are common elsewhere.
 var ruleKeywords = []string{"DB", "PREFIX", "GROUP"}

@@ -82,6 +82,13 @@ func (s *session) print(result any, args []string) error {
 		return s.printFleet(a)
 	case admin.Rotation:
 		return s.printLines("OK", "codis secrets shows the progress")
+	case admin.Sites:
+		return s.printSites(a)
+	case admin.SiteChange:
+		if s.c.Bool("dry-run") {
+			return s.printLines(a.Notes...)
+		}
+		return s.print(admin.Notes{Notes: a.Notes}, args)
 	case admin.Secrets:
 		return s.printSecrets(a)
 	case admin.Slots:
@@ -278,7 +285,9 @@ func slotTable(a admin.Slots) [][]string {
 
 func nodeTable(nodes []admin.Node) [][]string {
 	table := [][]string{{"ID", "ROLE", "UP", "READY", "ADDR", "PEER", "HTTP", "ZONE", "VERSION", "OPS/S", "P99", "CLIENTS", "RENEWED", "ACKED"}}
+	var sites []string
 	for _, n := range nodes {
+		sites = append(sites, n.Site)
 		p99, renewed := "", ""
 		if n.P99Micros != nil {
 			p99 = (time.Duration(*n.P99Micros) * time.Microsecond).String()
@@ -289,13 +298,15 @@ func nodeTable(nodes []admin.Node) [][]string {
 		table = append(table, []string{n.ID, n.Role, either(n.Up, "up", "down"), either(n.Ready, "ready", "not ready"), n.Addr, n.PeerAddr, n.HTTPAddr, n.Zone, n.Version,
 			rounded(n.OpsPerSecond), p99, rounded(n.Clients), renewed, optional(n.AckedEpoch)})
 	}
-	return table
+	return withSites(table, sites)
 }
 
 func groupTable(groups []admin.Group) [][]string {
 	table := [][]string{{"GROUP", "SLOTS", "SERVER", "ROLE", "ZONE", "VERSION", "STATE", "LINK", "LAG", "KEYS", "MEMORY"}}
+	var sites []string
 	for _, g := range groups {
 		for _, srv := range g.Servers {
+			sites = append(sites, srv.Site)
 			state, lag := srv.State, ""
 			switch {
 			case state == "unknown":
@@ -311,7 +322,7 @@ func groupTable(groups []admin.Group) [][]string {
 			table = append(table, []string{fmt.Sprint(g.ID), fmt.Sprint(g.Slots), srv.Addr, srv.Role, srv.Zone, srv.Version, state, string(srv.Link), lag, optional(srv.Keys), memory(srv)})
 		}
 	}
-	return table
+	return withSites(table, sites)
 }
 
 // memory formats a server's memory usage and limit.

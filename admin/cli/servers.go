@@ -214,7 +214,9 @@ func (s *session) printFleet(f admin.Fleet) error {
 
 func serverTable(f admin.Fleet) [][]string {
 	table := [][]string{{"NODE", "ZONE", "STATUS", "USED", "SERVER", "GROUP", "ROLE", "STATE", "VERSION", "PID"}}
+	var sites []string
 	for _, m := range f.Machines {
+		sites = append(sites, slices.Repeat([]string{m.Site}, max(1, len(m.Servers)))...)
 		status, used := "up", fmt.Sprintf("%d/%d", len(m.Servers), m.Capacity)
 		switch {
 		case !f.Live:
@@ -233,5 +235,5 @@ func serverTable(f admin.Fleet) [][]string {
 			table = append(table, []string{m.Node, m.Zone, status, used, v.Addr, fmt.Sprint(v.Group), string(v.Role), v.State, string(v.Version), optional(v.PID)})
 		}
 	}
-	return table
+	return withSites(table, sites)
 }

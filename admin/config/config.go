@@ -17,6 +17,7 @@ import (
 	"strings"
 
 	"codis/admin/textfile"
+	"codis/raftstore/topology"
 )
 
 // ErrInvalid is wrapped by all errors about missing or invalid values. The wrapping error names the value and the fix.
@@ -63,6 +64,8 @@ type Config struct {
 	OldPassword, OldAdminPassword, OldAdminPasswordFile string
 	// Zone is the node's availability zone, used to route reads to the nearest replica.
 	Zone string
+	// Site is the node's site, or empty.
+	Site string
 	// Servers configures managed servers.
 	Servers Servers
 	// Loops is the number of event loops; 0 means half of the cores.
@@ -133,6 +136,9 @@ func (c Config) validateNames() error {
 	var errs []error
 	if c.ID != "" && !idPattern.MatchString(c.ID) {
 		errs = append(errs, invalid("id", c.ID, "expected up to 64 letters, digits, '.', '_' and '-', starting with a letter or digit"))
+	}
+	if c.Site != "" && topology.CheckSiteName(c.Site) != nil {
+		errs = append(errs, invalid("site", c.Site, "expected up to 64 letters, digits, '.', '_' and '-', other than none"))
 	}
 	if c.Dir == "" {
 		errs = append(errs, invalid("dir", c.Dir, "each node needs its own data directory"))

@@ -147,6 +147,7 @@ func fields() []field {
 		text("old-admin-password-file", "Read the previous admin password from this file", "none", func(c *Config) *string { return &c.OldAdminPasswordFile }),
 		{name: "allow-unprotected", usage: "Allow this node to lack the passwords or client certificates that other nodes require; anyone who reaches it bypasses them", fallback: "no", boolean: true, set: func(c *Config, v string) (err error) { c.AllowUnprotected, err = yesNo(v); return err }},
 		text("zone", "Availability zone of the node, for reads from the nearest replica and for placing managed servers", "none", func(c *Config) *string { return &c.Zone }),
+		{name: "site", usage: "Site of the node, such as a region; only the primary site has voters and masters", fallback: "none", set: func(c *Config, v string) error { c.Site = strings.ToLower(v); return nil }},
 		number("servers", "Run up to this many Redis servers under --dir; codis scale starts them, and they outlive the node", "0", func(c *Config) *int { return &c.Servers.Count }),
 		number("server-port", "First port of the managed servers, which listen on the host of --addr", strconv.Itoa(d.Servers.Port), func(c *Config) *int { return &c.Servers.Port }),
 		text("redis-server", "Executable of the managed servers", "redis-server or valkey-server from PATH", func(c *Config) *string { return &c.Servers.Executable }),

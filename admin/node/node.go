@@ -31,6 +31,7 @@ import (
 	"codis/admin/fleet/supervisor"
 	"codis/admin/internal/kept"
 	"codis/admin/internal/rotation"
+	"codis/admin/internal/warning"
 	"codis/admin/web"
 	"codis/migrate"
 	"codis/migrate/failover"
@@ -66,25 +67,49 @@ func Serve(ctx context.Context, cfg config.Config, source Source, log *slog.Logg
 		return err
 	}
 	defer stopListening()
-	node, err := Start(ctx, cfg, log)
-	if err != nil {
-		return err
-	}
-	addProcessors(node.Config.Loops)
-	defer runtime.KeepAlive(newBallast())
-	go memory.Govern(ctx, node.router.MemoryBudget)
-	log.Info("serving", "id", node.store.Status().ID, "addr", node.Config.Addr, "peer-addr", node.Config.PeerAddr,
-		"http-addr", node.Config.HTTPAddr, "version", cfg.Version)
 	manager := newService()
+	var ballast []byte
+	defer func() { runtime.KeepAlive(ballast) }()
+	for first := true; ; first = false {
+		node, err := Start(ctx, cfg, log)
+		if err != nil {
+			return err
+		}
+		if first {
+			addProcessors(node.Config.Loops)
+			ballast = newBallast()
+		}
+		if err = node.serve(ctx, manager, source, requests); !errors.Is(err, raftstore.ErrRestart) || ctx.Err() != nil {
+			return err
+		}
+		cfg = node.forRestart(cfg)
+	}
+}
+
+// forRestart returns cfg with the passwords of the last reload.
+func (n *Node) forRestart(cfg config.Config) config.Config {
+	last := n.configured.Load()
+	cfg.Password, cfg.AdminPassword, cfg.OldPassword, cfg.OldAdminPassword = last.Password, last.AdminPassword, last.OldPassword, last.OldAdminPassword
+	cfg.AdminPasswordFile, cfg.OldAdminPasswordFile = "", ""
+	return cfg
+}
+
+// serve handles reloads until ctx is canceled or the store fails, and then closes the node.
+func (n *Node) serve(ctx context.Context, manager *service, source Source, requests <-chan chan<- error) (err error) {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	go memory.Govern(ctx, n.router.MemoryBudget)
+	n.log.Info("serving", "id", n.store.Status().ID, "addr", n.Config.Addr, "peer-addr", n.Config.PeerAddr,
+		"http-addr", n.Config.HTTPAddr, "version", n.Config.Version)
 	reload := func(load func() (config.Config, error)) error {
-		return manager.reload(func() error { return node.reload(load) })
+		return manager.reload(func() error { return n.reload(load) })
 	}
 	readyChecks := time.NewTicker(readyInterval)
 	defer readyChecks.Stop()
 	for running := true; running; {
 		select {
 		case <-readyChecks.C:
-			if manager.update(node.Ready()); manager.ready {
+			if manager.update(n.Ready()); manager.ready {
 				readyChecks.Stop()
 			}
 		case result := <-requests:
@@ -95,16 +120,20 @@ func Serve(ctx context.Context, cfg config.Config, source Source, log *slog.Logg
 			_ = reload(func() (config.Config, error) { return changed, nil })
 		case <-ctx.Done():
 			running = false
-		case <-node.store.Failed():
-			running, err = false, node.store.Err()
+		case <-n.store.Failed():
+			running, err = false, n.store.Err()
 		}
 	}
-	log.Info("stopping")
-	manager.notify("STOPPING=1")
-	closing, cancel := context.WithTimeout(context.Background(), closeTimeout+node.drainDelay())
+	if errors.Is(err, raftstore.ErrRestart) {
+		n.log.Warn("restarting", "reason", err)
+	} else {
+		n.log.Info("stopping")
+		manager.notify("STOPPING=1")
+	}
+	closing, cancel := context.WithTimeout(context.Background(), closeTimeout+n.drainDelay())
 	defer cancel()
-	err = errors.Join(err, node.Close(closing))
-	log.Info("stopped")
+	err = errors.Join(err, n.Close(closing))
+	n.log.Info("stopped")
 	return err
 }
 
@@ -184,7 +213,7 @@ func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node
 			_ = n.Close(closing) // the startup error takes precedence
 		}
 	}()
-	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startKept, n.startFleet, n.registerBackupMetrics, n.registerReloadMetric, n.startFailover, n.startTLSCheck, n.startRouter} {
+	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startKept, n.startFleet, n.registerBackupMetrics, n.registerReloadMetric, n.registerSiteMetrics, n.startFailover, n.startTLSCheck, n.startRouter} {
 		if err := step(ctx, p); err != nil {
 			return nil, err
 		}
@@ -243,6 +272,7 @@ func (n *Node) Ready() (bool, string) {
 func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 	c := raftstore.DefaultConfig()
 	c.ID, c.Dir, c.Zone, c.Version = n.Config.ID, n.Config.Dir, n.Config.Zone, n.Config.Version
+	c.Site = n.Config.Site
 	c.PeerAddr, c.PeerAdvertise = n.Config.PeerAddr, n.Config.AdvertisePeerAddr
 	c.ClientAdvertise, c.HTTPAdvertise = n.Config.AdvertiseAddr, n.Config.AdvertiseHTTPAddr
 	c.Secret, c.ClientPassword, c.Join = n.Config.Secret, n.Config.Password, n.Config.Join
@@ -282,7 +312,7 @@ func (n *Node) startProber(context.Context, *config.Ports) error {
 // startMover creates the migration controller. startFailover arranges for it to run on the leader.
 func (n *Node) startMover(context.Context, *config.Ports) error {
 	c := migrate.DefaultConfig()
-	c.Store, c.Name, c.Dir, c.Logger = n.store, n.store.ID(), n.Config.Dir, n.log
+	c.Store, c.StoredAt, c.Name, c.Dir, c.Logger = n.store, n.store.StoredAt, n.store.ID(), n.Config.Dir, n.log
 	mover, err := migrate.New(c)
 	if err != nil {
 		return err
@@ -299,7 +329,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a.Health, a.Figures, a.Reports, a.Usage = n.health, n.Stats, n.reports, n.usage
 	a.Affinities, a.ForgetAffinities = n.affinities, n.forgetAffinities
 	a.PeerSecret, a.TLSErrors, a.ReloadErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.reloadErrors, n.log
-	a.Secrets = n.secretSources()
+	a.Secrets, a.TakeOver = n.secretSources(), n.store.TakeOver
 	a.Safety = admin.Safety{Resync: n.promoter.Resync, Kept: n.keptCopies, DeleteKept: n.deleteKept, KeptCounts: n.keptCounts}
 	a.Safety.Assess = func(ctx context.Context, group int, step failover.Step) failover.Assessment {
 		return failover.Assess(ctx, n.store.State(), group, step, n.prober.Snapshot())
@@ -357,7 +387,9 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	n.startPresence()
 	n.onStop("readiness", func(ctx context.Context) error {
 		n.store.SetPresence(func() raftstore.Presence { return raftstore.Presence{} })
-		r.Drain(ctx)
+		if !errors.Is(n.store.Err(), raftstore.ErrRestart) { // a node without a store serves nothing, so it should return at once
+			r.Drain(ctx)
+		}
 		return nil
 	})
 	n.serving.Store(r)
@@ -422,23 +454,31 @@ func (n *Node) handOver(ctx context.Context) error {
 // setPace updates the prober's timeouts and its set of frequently probed servers.
 func (n *Node) setPace() {
 	state := n.store.State()
+	n.prober.ReadHeartbeats(state.Sites.Primary != "")
 	n.prober.SetPace(probe.PatienceOf(state.Settings), frequentlyProbed(state, n.store.ID(), n.leads.Load()))
 }
 
 // frequentlyProbed returns a predicate for the servers that a node probes frequently, or nil for all servers. The leader needs the
 // state of every server, and the other voters need to know whether a master is down. A node that reads from replicas or waits for
-// them needs every server too, because it chooses among the replicas.
+// them needs every server too, because it chooses among the replicas. A node at the standby site measures the lag of that site.
 func frequentlyProbed(s *topology.State, id string, leads bool) func(addr string) bool {
 	if leads || s.Settings.Text("read-from") != "master" || s.Settings.Int("durability-replicas") > 0 {
 		return nil
 	}
-	masters := map[string]bool{}
+	frequent := map[string]bool{}
 	if node, known := s.Nodes[id]; !known || node.Voter {
 		for _, g := range s.Groups {
-			masters[g.Master] = true
+			frequent[g.Master] = true
 		}
 	}
-	return func(addr string) bool { return masters[addr] }
+	if warning.MeasuresLag(s, id, false) {
+		for _, g := range s.Groups {
+			for _, server := range g.At(s.Sites.Standby) {
+				frequent[server.Addr] = true
+			}
+		}
+	}
+	return func(addr string) bool { return frequent[addr] }
 }
 
 // healthForRouter derives from probe results which servers can serve reads and which count toward durability. A replica is usable

@@ -30,12 +30,12 @@ func (n *Node) startPresence() {
 	})
 }
 
-// updateRouterNodes passes the list of serving nodes to the router.
+// updateRouterNodes passes the serving nodes of this site to the router.
 func (n *Node) updateRouterNodes(present map[string]raftstore.Presence) {
 	members := n.store.State().Nodes
 	var list []door.Node
 	for id, p := range present {
-		if member, known := members[id]; known && p.Serves {
+		if member, known := members[id]; known && p.Serves && member.Site == members[n.store.ID()].Site {
 			list = append(list, door.Node{ID: id, Addr: member.Addr, ClusterAddr: p.ClusterAddr, SentinelAddr: p.SentinelAddr})
 		}
 	}

@@ -122,6 +122,11 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "job-reason", Meaning: "A job is waiting", Remedy: "Fix the reported cause; the job then continues"},
 	{Code: "cross-slot", Meaning: "Commands or transactions use keys of several slots together", Remedy: addRule, Commands: true},
 	{Code: "script-keys", Meaning: "A script accesses undeclared keys outside its slot", Remedy: addRule, Commands: true},
+}}, {"Sites", []Entry{
+	{Code: "site-unreachable", Meaning: "No node or server of another [site](sites.md) responds", Remedy: "Restore the link. If the primary site is lost, [promote the standby](sites.md#the-primary-site-is-lost)"},
+	{Code: "site-abandoned", Meaning: "Nodes have not returned since a forced promotion, and may still accept writes", Remedy: "Keep clients away from them, and [bring them back or remove them](sites.md#the-old-site-returns)"},
+	{Code: "standby-incomplete", Meaning: "The standby site has no copy of a group", Remedy: "Attach a replica with `--site`", Managed: "Wait for its synchronization; `codis sites` shows the state"},
+	{Code: "standby-lag", Meaning: "The standby site lags by more than `standby-max-lag`", Remedy: "Check the link's bandwidth, and the clocks of both sites"},
 }}, {"Security and backups", []Entry{
 	{Code: "no-secret", Meaning: "The peer port has no secret", Remedy: "Start every node with the same `--secret`"},
 	{Code: "node-unprotected", Meaning: "A node lacks the authentication that the others require", Remedy: "Configure it like them, or start it with `--allow-unprotected`"},

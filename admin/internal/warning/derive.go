@@ -63,6 +63,7 @@ func Derive(obs Observation) []Warning {
 		w.Machine = c.outages[w.Subject]
 		c.list = append(c.list, w)
 	}
+	c.sites()
 	c.refusals()
 	c.suggestions()
 	c.backup()

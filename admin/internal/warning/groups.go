@@ -22,9 +22,12 @@ func (c *collector) groups() {
 			c.add(Problem{Level: LevelNotice, Code: "group-empty", Subject: Group(id), Group: id,
 				Cause: fmt.Sprintf("group %d has no slots", id), Remedy: c.emptyGroupRemedy(id)})
 		}
-		if len(g.Servers) < 2 {
-			c.add(Problem{Level: LevelNotice, Code: "no-replica", Subject: Group(id), Group: id,
-				Cause: fmt.Sprintf("group %d has no replica: losing %s loses its data", id, g.Master), Remedy: c.addReplicaRemedy(id)})
+		if len(g.Local().Servers) < 2 {
+			cause := fmt.Sprintf("group %d has no replica: losing %s loses its data", id, g.Master)
+			if g.HasRemote() {
+				cause = fmt.Sprintf("group %d has no replica at site %s, so it cannot fail over", id, g.Site())
+			}
+			c.add(Problem{Level: LevelNotice, Code: "no-replica", Subject: Group(id), Group: id, Cause: cause, Remedy: c.addReplicaRemedy(id)})
 		}
 		if r := g.Rollback; r != nil {
 			c.add(Problem{Level: LevelCritical, Code: "data-rollback", Subject: Group(id), Group: id,
@@ -133,7 +136,7 @@ func (c *collector) replica(g topology.Group, h probe.Health) {
 	case Unusable(h.State):
 		p.Code, p.Cause = "server-"+h.State.String(), fmt.Sprintf("%s is %s%s", name, h.State, errorOf(h))
 		p.Remedy = c.replicaRemedy(g, h)
-		if c.lastLiveServer(g) {
+		if c.lastLiveServer(g) && !g.Remote(h.Addr) {
 			p.Evidence = []string{fmt.Sprintf("if %s fails now, no failover is possible", g.Master)}
 		}
 	case h.State != probe.StateUp, !masterUp: // too early to warn, or the replica will be reconfigured when the master returns
@@ -165,7 +168,7 @@ func (c *collector) replica(g topology.Group, h probe.Health) {
 
 // lastLiveServer reports whether a group's master is its only server that is up.
 func (c *collector) lastLiveServer(g topology.Group) bool {
-	return !slices.ContainsFunc(g.Servers, func(srv topology.Server) bool {
+	return !slices.ContainsFunc(g.Local().Servers, func(srv topology.Server) bool {
 		return (c.Servers[srv.Addr].State == probe.StateUp) != (srv.Addr == g.Master)
 	})
 }

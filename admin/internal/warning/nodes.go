@@ -23,6 +23,9 @@ func (c *collector) nodes() {
 		}
 	}
 	for _, id := range c.State.Fleet.Awaited {
+		if c.State.Sites.IsFormer(id) { // reported as site-abandoned
+			continue
+		}
 		c.addOutage(c.withRemoval(Problem{Level: LevelDegraded, Code: "node-awaited", Subject: Node(id),
 			Cause:  fmt.Sprintf("node %s was removed by a recovery or reset, and its servers may still have data", id),
 			Remedy: Advise("to rejoin node %s with its servers, %s", id, resetAdvice)}, id), id)

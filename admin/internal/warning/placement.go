@@ -13,17 +13,17 @@ import (
 // cluster on loopback addresses or in a single zone.
 func Placement(s *topology.State) (list []Warning) {
 	zones := map[string]bool{}
-	for _, n := range s.Nodes {
-		zones[n.Zone] = true
+	for _, id := range s.NodesAt(s.Sites.Primary) {
+		zones[s.Nodes[id].Zone] = true
 	}
 	for _, g := range s.Groups {
-		for _, server := range g.Servers {
+		for _, server := range g.Local().Servers {
 			zones[server.Zone] = true
 		}
 	}
 	delete(zones, "")
 	for _, id := range slices.Sorted(maps.Keys(s.Groups)) {
-		servers := s.Groups[id].Servers
+		servers := s.Groups[id].Local().Servers
 		if len(servers) < 2 {
 			continue
 		}

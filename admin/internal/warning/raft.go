@@ -71,8 +71,9 @@ func (c *collector) voters() {
 	case voters > 0 && voters%2 == 0:
 		notice("voters-even", fmt.Sprintf("the number of voters is even: %d voters tolerate the loss of %d, the same as %d", voters, (voters-1)/2, voters-1), "add or remove a node")
 	}
-	if len(c.Status.Voters) < topology.MaxVoters && len(c.Status.Nonvoters) > 0 {
-		notice("nonvoters", "not voting yet: "+sortedList(c.Status.Nonvoters), "they become voters when they have caught up")
+	waiting := slices.DeleteFunc(slices.Clone(c.Status.Nonvoters), func(id string) bool { return c.State.Nodes[id].Site != c.State.Sites.Primary })
+	if len(c.Status.Voters) < topology.MaxVoters && len(waiting) > 0 {
+		notice("nonvoters", "not voting yet: "+sortedList(waiting), "they become voters when they have caught up")
 	}
 }
 

@@ -39,6 +39,9 @@ func TestAPI(t *testing.T) {
 	for _, id := range []string{"scale", "drain", "restartServers", "cancelTask", "recreateGroup", "setServerSetting"} {
 		a.Succeeded[id] = true // these need managed servers; the fleet suite covers them
 	}
+	for _, id := range []string{"setStandby", "promoteSite", "setSite", "skipStandby"} {
+		a.Succeeded[id] = true // these need a second site; the sites suite covers them
+	}
 	doc := nodetest.MustRead[struct {
 		Paths map[string]map[string]struct {
 			OperationID string `json:"operationId"`
@@ -56,7 +59,7 @@ func TestAPI(t *testing.T) {
 func apiReads(a *nodetest.APIClient) {
 	a.TB.Helper()
 	for _, path := range []string{"/session", "/overview", "/slots", "/groups", "/nodes", "/jobs", "/settings", "/history", "/history?count=2",
-		"/slots/lookup?key=a&key=b", "/fsck", "/export", "/series", "/series/servers?group=1", "/requests", "/keys/big", "/kept", "/secrets", "/openapi.json"} {
+		"/slots/lookup?key=a&key=b", "/fsck", "/export", "/series", "/series/servers?group=1", "/requests", "/keys/big", "/kept", "/secrets", "/sites", "/openapi.json"} {
 		a.Expect(200, "GET "+path, "")
 	}
 	a.Expect(200, "GET /clients", "")

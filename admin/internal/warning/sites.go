@@ -1,0 +1,140 @@
+package warning
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"codis/migrate/failover"
+	"codis/migrate/probe"
+	"codis/raftstore/topology"
+)
+
+// SiteCopy is the best copy of a group at a site. Its lag includes that of the site's slot table, because a newer table may have sent
+// writes to another group.
+type SiteCopy struct {
+	Group int
+	failover.SiteCopy
+}
+
+// CopiesAt returns the copy of each group at a site, in the order of the groups. It returns nil if the cluster has no sites.
+func CopiesAt(obs Observation, site string) (list []SiteCopy) {
+	if site == "" {
+		return nil
+	}
+	table := time.Duration(0)
+	if nodes := obs.State.NodesAt(site); obs.Status.Nodes != nil && len(nodes) > 0 {
+		table = obs.Status.Nodes[slices.MinFunc(nodes, func(a, b string) int { return int(obs.Status.Nodes[a].Age - obs.Status.Nodes[b].Age) })].Age
+	} else if slices.Contains(nodes, obs.Status.ID) {
+		table = obs.Status.LastContact
+	}
+	for _, id := range slices.Sorted(maps.Keys(obs.State.Groups)) {
+		g := obs.State.Groups[id]
+		c := failover.CopyAt(obs.State, g, site, obs.Servers, obs.Now)
+		if c.Lag >= 0 && g.Site() != site {
+			c.Lag = max(c.Lag, table)
+		}
+		list = append(list, SiteCopy{id, c})
+	}
+	return list
+}
+
+// MeasuresLag reports whether a node probes the standby site often enough to know its lag.
+func MeasuresLag(s *topology.State, node string, leads bool) bool {
+	return s.Sites.Standby != "" && (leads || s.Nodes[node].Site == s.Sites.Standby)
+}
+
+// maxGroupsListed limits the evidence of a warning about all groups.
+const maxGroupsListed = 5
+
+// sites warns about the standby site, and replaces the warnings about the members of an unreachable site with a single one. It must run
+// after the checks of nodes and servers.
+func (c *collector) sites() {
+	s, own := c.State, c.State.Nodes[c.Status.ID].Site
+	for _, site := range s.SiteNames() {
+		var former []string
+		for _, n := range s.Sites.Former {
+			if n.Site == site {
+				former = append(former, n.ID)
+			}
+		}
+		away := site != own && c.siteUnreachable(site)
+		c.list = slices.DeleteFunc(c.list, func(w Warning) bool {
+			return away && c.siteOf(w.Subject) == site && (own != s.Sites.Primary || w.Subject != Server(s.Groups[w.Group].Master))
+		})
+		switch {
+		case former != nil:
+			p := Problem{Level: LevelDegraded, Code: "site-abandoned", Subject: Cluster(),
+				Cause:  fmt.Sprintf("nodes of site %s have not returned since a forced promotion (%s)", site, strings.Join(former, ", ")),
+				Remedy: Advise("start them or restore the link, and they rejoin; remove each one that is permanently lost with CODIS.NODE REMOVE id")}
+			if s.Sites.FormerMayServe() {
+				p.Evidence = []string{"if they are running, they still accept writes, which will be lost: keep clients away from them"}
+			}
+			c.add(p)
+		case away && site == s.Sites.Primary && c.Status.LeaderID == "":
+			c.add(Problem{Level: LevelDown, Code: "site-unreachable", Subject: Cluster(), Cause: fmt.Sprintf("the primary site %s is unreachable from site %s", site, own),
+				Remedy: Advise("restore the link; if that site is lost, CODIS.SITE PROMOTE %s FORCE DRYRUN shows what a takeover would lose", own)})
+		case away:
+			c.add(Problem{Level: LevelDegraded, Code: "site-unreachable", Subject: Cluster(), Cause: fmt.Sprintf("site %s is unreachable", site),
+				Remedy: Advise("restore the link or start its machines, and it catches up")})
+		}
+	}
+	if MeasuresLag(s, c.Status.ID, c.Status.LeaderID == c.Status.ID) && len(s.NodesAt(s.Sites.Standby)) > 0 {
+		c.standby(s.Sites.Standby)
+	}
+}
+
+func (c *collector) standby(site string) {
+	var missing, lagging []string
+	limit := c.State.Settings.Duration("standby-max-lag")
+	for _, copy := range CopiesAt(c.Observation, site) {
+		if copy.Lag < 0 && c.owned[copy.Group] > 0 && (copy.Addr == "" || c.Servers[copy.Addr].State != probe.StateUnknown) {
+			missing = append(missing, fmt.Sprintf("group %d: %s", copy.Group, copy.Why))
+		} else if copy.Lag > limit {
+			lagging = append(lagging, fmt.Sprintf("group %d: %v", copy.Group, copy.Lag.Round(time.Second)))
+		}
+	}
+	if missing != nil {
+		c.add(Problem{Level: LevelDegraded, Code: "standby-incomplete", Subject: Cluster(), Evidence: missing[:min(len(missing), maxGroupsListed)],
+			Cause:  fmt.Sprintf("the standby site %s has no copy of %d groups", site, len(missing)),
+			Remedy: Advise("wait for the synchronization, which CODIS.SITES shows; attach a replica at that site to each external group")})
+	}
+	if lagging != nil {
+		c.add(Problem{Level: LevelDegraded, Code: "standby-lag", Subject: Cluster(), Evidence: lagging[:min(len(lagging), maxGroupsListed)],
+			Cause:  fmt.Sprintf("the standby site %s lags by more than %v (standby-max-lag) in %d groups", site, limit, len(lagging)),
+			Remedy: Advise("check the link's bandwidth, and the clocks of both sites")})
+	}
+}
+
+// siteUnreachable reports whether none of a site's nodes and servers is known to respond, and one is known not to.
+func (c *collector) siteUnreachable(site string) bool {
+	down := false
+	for _, id := range c.State.NodesAt(site) {
+		_, leased := c.Status.Nodes[id]
+		if id == c.Status.LeaderID || leased && c.outages[Node(id)] == "" {
+			return false
+		}
+		down = down || leased
+	}
+	for _, g := range c.State.Groups {
+		for _, server := range g.At(site) {
+			if c.Servers[server.Addr].State.Alive() {
+				return false
+			}
+			down = down || c.Servers[server.Addr].Failures > 0
+		}
+	}
+	return down
+}
+
+func (c *collector) siteOf(subject Subject) string {
+	if subject == Node(subject.ID) {
+		return c.State.SiteOf(subject.ID)
+	}
+	if _, server, known := c.State.FindServer(subject.ID); known && subject == Server(subject.ID) {
+		return server.Site
+	}
+	return ""
+}

@@ -1,0 +1,32 @@
+package node
+
+import (
+	"context"
+	"math"
+	"strconv"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"codis/admin/config"
+	"codis/admin/internal/warning"
+)
+
+var standbyLagDesc = prometheus.NewDesc("codis_standby_lag_seconds",
+	"Age of the newest write of the group that the standby site is known to have; +Inf if it has no copy. Reported by the leader and the standby's nodes.", []string{"site", "group"}, nil)
+
+func (n *Node) registerSiteMetrics(context.Context, *config.Ports) error {
+	return n.metrics.Register(prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) {
+		s := n.store.State()
+		if !warning.MeasuresLag(s, n.store.ID(), n.leads.Load()) {
+			return
+		}
+		for _, c := range warning.CopiesAt(warning.Observation{State: s, Status: n.store.Status(), Servers: n.prober.Snapshot(), Now: time.Now()}, s.Sites.Standby) {
+			lag := math.Inf(1)
+			if c.Lag >= 0 {
+				lag = c.Lag.Seconds()
+			}
+			ch <- prometheus.MustNewConstMetric(standbyLagDesc, prometheus.GaugeValue, lag, s.Sites.Standby, strconv.Itoa(c.Group))
+		}
+	}))
+}
