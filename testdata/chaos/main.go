@@ -1,7 +1,8 @@
 // Command chaos injects faults into a cluster of real nodes and servers under a recorded load,
-// and checks that no guarantee was broken. It has three scenarios: trial (crashes and partitions
-// during migrations), outage (power loss, restarts, misplaced servers and failing disks) and
-// managed (machine failures, address changes, upgrades and quorum loss with servers that the nodes run).
+// and checks that no guarantee was broken. It has four scenarios: trial (crashes and partitions
+// during migrations), outage (power loss, restarts, misplaced servers and failing disks),
+// managed (machine failures, address changes, upgrades and quorum loss with servers that the nodes run)
+// and sites (link faults and the loss of the primary site).
 //
 //	go run ./testdata/chaos [-scenario outage] [-seed 1] [-seeds 20] [-v]
 //
@@ -31,7 +32,7 @@ func main() {
 	o := trial.DefaultOptions()
 	flag.Uint64Var(&o.Seed, "seed", o.Seed, "seed for the plan of migrations and faults")
 	seeds := flag.Uint64("seeds", 1, "number of consecutive seeds to run")
-	scenario := flag.String("scenario", "all", "trial, outage, managed or all; flags for the cluster, load and faults apply to trial only")
+	scenario := flag.String("scenario", "all", "trial, outage, managed, sites or all; flags for the cluster, load and faults apply to trial only")
 	parallel := flag.Int("parallel", 3, "number of outage or managed seeds to run at the same time")
 	flag.StringVar(&o.NewerServer, "newer-server", "", "Redis 8 binary for mixed-version groups (default: the one from make newer-server)")
 	flag.DurationVar(&o.Duration, "duration", o.Duration, "duration of the migrations and faults")
@@ -59,8 +60,8 @@ func main() {
 	if *faults != "" {
 		o.Faults = strings.Split(*faults, ",")
 	}
-	if !slices.Contains([]string{"all", "trial", "outage", "managed"}, *scenario) || *seeds < 1 || *parallel < 1 {
-		fmt.Fprintln(os.Stderr, "chaos: -scenario must be trial, outage, managed or all; -seeds and -parallel must be at least 1")
+	if !slices.Contains([]string{"all", "trial", "outage", "managed", "sites"}, *scenario) || *seeds < 1 || *parallel < 1 {
+		fmt.Fprintln(os.Stderr, "chaos: -scenario must be trial, outage, managed, sites or all; -seeds and -parallel must be at least 1")
 		os.Exit(2)
 	}
 	if *verbose {
@@ -68,13 +69,13 @@ func main() {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := 0
-	for _, s := range []driver.Scenario{outage.External(), outage.Managed(), o.Scenario()} {
+	for _, s := range []driver.Scenario{outage.External(), outage.Managed(), outage.Sites(), o.Scenario()} {
 		if *scenario != s.Name && *scenario != "all" {
 			continue
 		}
 		series := series{Scenario: s, first: o.Options, seeds: *seeds, parallel: *parallel, planOnly: *plan, verbose: *verbose}
-		if s.Name == "trial" {
-			series.parallel = 1 // a trial's load needs the whole machine
+		if s.Name == "trial" || s.Name == "sites" {
+			series.parallel = 1 // these scenarios need the whole machine
 		} else if o.NewerServer == "" {
 			var err error
 			if series.first.NewerServer, err = resptest.NewerPath(); err != nil {

@@ -12,7 +12,11 @@ import (
 	"codis/testdata/lab/ledger"
 )
 
-const writeInterval = 25 * time.Millisecond
+const (
+	writeInterval = 25 * time.Millisecond
+	// rotateAfter is the number of writes after which a client moves to the next node.
+	rotateAfter = 20
+)
 
 // writes is a set of writes: their sequence numbers and the times at which they were sent.
 type writes map[int]time.Time
@@ -59,14 +63,19 @@ type dataSet struct {
 
 // run writes through each node in turn until ctx is canceled.
 func (l *dataSet) run(ctx context.Context, addrs func() []string) {
-	l.Run(ctx, ledger.Load{Addrs: addrs, Clients: 1, Command: l.command, Interval: writeInterval, Rotate: 20, Timeout: requestTimeout})
+	l.Run(ctx, ledger.Load{Addrs: addrs, Clients: 1, Command: l.command, Interval: writeInterval, Rotate: rotateAfter, Timeout: requestTimeout})
+}
+
+// key returns the key of write n.
+func (l *dataSet) key(n int) string {
+	if l.oneKey {
+		return l.prefix
+	}
+	return l.prefix + strconv.Itoa(n)
 }
 
 func (l *dataSet) command(_, n int) []string {
-	key, name := l.prefix, strconv.Itoa(n)
-	if !l.oneKey {
-		key += name
-	}
+	key, name := l.key(n), strconv.Itoa(n)
 	if l.newCommands.Load() && n%2 == 0 {
 		return []string{"HSETEX", key, "FIELDS", "1", name, "x"}
 	}

@@ -61,9 +61,9 @@ type Ledger struct {
 
 // write is kept small, because a load makes millions of them.
 type write struct {
-	counter *Counter
-	sent    time.Duration // since Ledger.began
-	outcome Outcome
+	counter     *Counter
+	sent, ended time.Duration // since Ledger.began
+	outcome     Outcome
 }
 
 // Begin records that a write to a key is about to be sent, and returns its number. Its outcome is Unknown until End is called.
@@ -77,7 +77,7 @@ func (l *Ledger) Begin(key string) int {
 		l.counters[key] = &Counter{}
 	}
 	l.counters[key].Unknown++
-	l.writes = append(l.writes, write{l.counters[key], time.Since(l.began), Unknown})
+	l.writes = append(l.writes, write{counter: l.counters[key], sent: time.Since(l.began), outcome: Unknown})
 	return len(l.writes) - 1
 }
 
@@ -86,6 +86,7 @@ func (l *Ledger) End(n int, outcome Outcome) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	w := &l.writes[n]
+	w.ended = time.Since(l.began)
 	if w.outcome = outcome; outcome != Unknown {
 		w.counter.Unknown--
 	}
@@ -99,6 +100,13 @@ func (l *Ledger) SentAt(n int) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.began.Add(l.writes[n].sent)
+}
+
+// EndedAt returns the time at which the outcome of write n was recorded.
+func (l *Ledger) EndedAt(n int) time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.began.Add(l.writes[n].ended)
 }
 
 // Acknowledged returns the send times of the acknowledged writes, by number.
