@@ -99,6 +99,9 @@ func run(ctx context.Context, args []string) error {
 		for _, w := range controlWorkloads {
 			fmt.Printf("%-12s %s\n", w.name(), w.title())
 		}
+		for _, w := range siteWorkloads {
+			fmt.Printf("%-12s %s\n", w.name, w.title)
+		}
 		return nil
 	}
 	// Debian installs nutcracker in a directory that is only on root's PATH.
@@ -147,6 +150,13 @@ func run(ctx context.Context, args []string) error {
 		if o.wants(w.name()) && slices.Contains(o.proxyList(), codis) {
 			if err := b.measureControl(ctx, w, &r); err != nil {
 				return fmt.Errorf("%s: %w", w.name(), err)
+			}
+		}
+	}
+	for _, w := range siteWorkloads {
+		if o.wants(w.name) && slices.Contains(o.proxyList(), codis) {
+			if err := b.measureSites(ctx, w, &r); err != nil {
+				return fmt.Errorf("%s: %w", w.name, err)
 			}
 		}
 	}
