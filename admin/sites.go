@@ -145,7 +145,7 @@ func siteOf(obs warning.Observation, name string) Site {
 		g := SiteGroup{Group: c.Group, Managed: s.Fleet.Manages(c.Group), Addr: Text(c.Addr), Connected: c.InSync > 0, Why: Text(c.Why)}
 		if c.Lag < 0 {
 			site.LagSeconds = nil
-		} else if g.LagSeconds = new(c.Lag.Round(100 * time.Millisecond).Seconds()); site.LagSeconds != nil {
+		} else if g.LagSeconds = new(roundLag(c.Lag).Seconds()); site.LagSeconds != nil {
 			*site.LagSeconds = max(*site.LagSeconds, *g.LagSeconds)
 		}
 		if site.Groups = append(site.Groups, g); c.Why != "" {
@@ -154,6 +154,12 @@ func siteOf(obs warning.Observation, name string) Site {
 	}
 	site.CanTakeOver = len(site.Why) == 0
 	return site
+}
+
+// roundLag rounds up, because the lag is a bound on the loss.
+func roundLag(lag time.Duration) time.Duration {
+	const unit = 100 * time.Millisecond
+	return (lag + unit - 1).Truncate(unit)
 }
 
 // SiteName is the name of a site. Letter case is ignored.
@@ -330,7 +336,7 @@ func lossOfTakeover(obs warning.Observation, name string) (lines List[string]) {
 			lines = append(lines, fmt.Sprintf("group %d stays unavailable (%d slots): %s", c.Group, warning.SlotsPerGroup(obs.State)[c.Group], c.Why))
 		default:
 			lines = append(lines, strings.TrimSuffix(fmt.Sprintf("group %d loses any writes after %s (%v ago), and continues with the %d keys of %s; %s", c.Group,
-				obs.Now.Add(-c.Lag).UTC().Format(time.RFC3339), c.Lag.Round(100*time.Millisecond), obs.Servers[c.Addr].Keys, c.Addr, c.Why), "; "))
+				obs.Now.Add(-c.Lag).UTC().Format(time.RFC3339), roundLag(c.Lag), obs.Servers[c.Addr].Keys, c.Addr, c.Why), "; "))
 		}
 	}
 	return lines

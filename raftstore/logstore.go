@@ -31,6 +31,8 @@ type logStore struct {
 	slowAfter  time.Duration
 	// refused is the time of the last failed write in Unix nanoseconds.
 	refused atomic.Int64
+	// appended is when the leader appended the last stored entry, in Unix milliseconds, or 0 if that is unknown.
+	appended atomic.Int64
 	// before, if set, is called in each write. Tests use it to make a write hang or
 	// fail.
 	before atomic.Pointer[func() error]
@@ -62,10 +64,21 @@ func openLogs(cfg Config, name string, closing <-chan struct{}) (*logStore, erro
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
-	return &logStore{
+	l := &logStore{
 		BoltStore: store, slowAfter: cfg.ElectionTimeout / 2, limit: cfg.DiskTimeout, rest: restAfterRefusal * cfg.ElectionTimeout,
 		closing: closing, log: cfg.Logger,
-	}, nil
+	}
+	var last raft.Log
+	if index, err := store.LastIndex(); err == nil && store.GetLog(index, &last) == nil {
+		l.noteAppended(&last)
+	}
+	return l, nil
+}
+
+func (l *logStore) noteAppended(entry *raft.Log) {
+	if !entry.AppendedAt.IsZero() {
+		l.appended.Store(entry.AppendedAt.UnixMilli())
+	}
 }
 
 // restAfterRefusal is the number of election timeouts for which a node does not stand for election after a failed write. A node
@@ -147,6 +160,9 @@ func (l *logStore) StoreLogs(entries []*raft.Log) error {
 		l.slowWrites.Add(1)
 	} else {
 		l.slowWrites.Store(0)
+	}
+	if err == nil && len(entries) > 0 {
+		l.noteAppended(entries[len(entries)-1])
 	}
 	l.note(err)
 	return err

@@ -39,6 +39,9 @@ type Status struct {
 	Voters, Nonvoters []string
 	// LastContact is the time since the leader's last message. It is 0 on the leader, and -1 before the first contact.
 	LastContact time.Duration
+	// Appended is when the leader appended the last entry in this node's log, in Unix milliseconds, or 0 if that is unknown. Every
+	// lease renewal appends one. Unlike LastContact, it does not advance with heartbeats, which resume before replication does.
+	Appended int64
 	// Unreachable lists the nodes whose heartbeats fail. It is set only on the leader.
 	Unreachable []string
 	// Unconfirmed is how long the leader's entries have been pending without a commit. It is 0 if none is pending, and on other
@@ -74,6 +77,8 @@ type NodeLease struct {
 	Left time.Duration
 	// Disk is the DiskError that the node last reported; empty for none.
 	Disk string
+	// Appended is the Status.Appended that the node last reported in this term, or 0.
+	Appended int64
 	// Fenced reports that the node lost its lease because it did not adopt a table in time.
 	Fenced bool
 }
@@ -89,7 +94,7 @@ func (s *Store) Status() Status {
 		ID:       s.self.ID,
 		Term:     s.raft.CurrentTerm(),
 		LeaderID: s.leaderID(), LastContact: -1, LeaseLeft: s.lease.Left(s.now()), Joined: s.local.joined.Load(), Removed: s.local.removed.Load(),
-		DiskError: s.DiskError(), LockedOut: s.keys.lockedOut(),
+		DiskError: s.DiskError(), LockedOut: s.keys.lockedOut(), Appended: s.logs.appended.Load(),
 	}
 	if err := s.joiner.lastError.Load(); err != nil && !status.Joined {
 		status.JoinError = *err

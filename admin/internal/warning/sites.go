@@ -24,12 +24,7 @@ func CopiesAt(obs Observation, site string) (list []SiteCopy) {
 	if site == "" {
 		return nil
 	}
-	table := time.Duration(0)
-	if nodes := obs.State.NodesAt(site); obs.Status.Nodes != nil && len(nodes) > 0 {
-		table = obs.Status.Nodes[slices.MinFunc(nodes, func(a, b string) int { return int(obs.Status.Nodes[a].Age - obs.Status.Nodes[b].Age) })].Age
-	} else if slices.Contains(nodes, obs.Status.ID) {
-		table = obs.Status.LastContact
-	}
+	table := tableAge(obs, site)
 	for _, id := range slices.Sorted(maps.Keys(obs.State.Groups)) {
 		g := obs.State.Groups[id]
 		c := failover.CopyAt(obs.State, g, site, obs.Servers, obs.Now)
@@ -39,6 +34,22 @@ func CopiesAt(obs Observation, site string) (list []SiteCopy) {
 		list = append(list, SiteCopy{id, c})
 	}
 	return list
+}
+
+// tableAge returns the age of the newest log at a site, as far as this node knows it.
+func tableAge(obs Observation, site string) time.Duration {
+	var newest int64
+	var silent time.Duration
+	for _, id := range obs.State.NodesAt(site) {
+		lease := obs.Status.Nodes[id]
+		if newest, silent = max(newest, lease.Appended), max(silent, lease.Age); id == obs.Status.ID {
+			newest = max(newest, obs.Status.Appended)
+		}
+	}
+	if newest == 0 {
+		return silent // none of them has reported to this leader
+	}
+	return obs.Now.Sub(time.UnixMilli(newest))
 }
 
 // MeasuresLag reports whether a node probes the standby site often enough to know its lag.
