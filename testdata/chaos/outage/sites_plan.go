@@ -11,7 +11,7 @@ import (
 // sitePlan is the plan of the scenario "sites".
 type sitePlan struct {
 	durability int
-	// slow adds a round trip of 80 ms for the whole run.
+	// slow adds a round trip of 80 ms once the standby is complete.
 	slow   bool
 	rounds []siteRound
 	// last is the round that the disaster interrupts, after strike.
