@@ -432,7 +432,7 @@ func (t *promoting) finish(ctx context.Context, diverged bool) {
 	if t.Kind == topology.PromotionSwitchover && t.old != nil && !diverged {
 		// Demote the old master immediately: as long as its stream has not grown, a partial resynchronization is enough. A diverged
 		// master is left to makeFollow, which needs the master role to count the lost writes.
-		err := t.run.replicateFrom(ctx, t.old, t.g.ID, t.target(t.To), t.login(ctx), t.Epoch)
+		err := t.demote(ctx)
 		t.resume()
 		if err != nil {
 			t.run.c.log.Warn("cannot demote the old master yet", "group", t.g.ID, "server", t.From, "error", err)
@@ -443,6 +443,16 @@ func (t *promoting) finish(ctx context.Context, diverged bool) {
 		addrs = append(addrs, server.Addr)
 	}
 	t.run.c.cfg.Watcher.Look(addrs...)
+}
+
+// demote makes the old master a replica. At another site it is only suspended, because its synchronization may be a full one, for
+// which connectRemote awaits a turn.
+func (t *promoting) demote(ctx context.Context) error {
+	g := t.run.c.store.State().Groups[t.g.ID]
+	if g.Remote(t.From) && g.Promoted == t.Epoch {
+		return t.run.send(ctx, t.old, roleChange{epoch: t.Epoch, follow: &redis.Target{Addr: nowhere}, confirm: t.run.unchanged(action{epoch: g.Epoch})})
+	}
+	return t.run.replicateFrom(ctx, t.old, t.g.ID, t.target(t.To), t.login(ctx), t.Epoch)
 }
 
 // login returns the credentials for replicas of the new master.
