@@ -168,7 +168,11 @@ func (jn *joiner) requestJoin(ctx context.Context, through contact) ([]topology.
 		return nil, err
 	}
 	if jn.cfg.Site != "" && status.Format < int(topology.SiteFormat) { // an older leader would ignore the label and make this node a voter
-		return nil, fmt.Errorf("%w: --site needs storage format %d; upgrade all nodes of the cluster first", ErrJoinRefused, topology.SiteFormat)
+		err := fmt.Errorf("--site needs storage format %d; upgrade all nodes of the cluster first", topology.SiteFormat)
+		if status.Format == 0 { // an older version; any other member may have just joined, and not have the table yet
+			err = fmt.Errorf("%w: %w", ErrJoinRefused, err)
+		}
+		return nil, err
 	}
 	required, err := requiredBy(ctx, status, through)
 	if err != nil {
