@@ -156,7 +156,13 @@ func (o *Ops) rescue(ctx context.Context, state *topology.State, f Finding) Find
 	r := keyspace.Rescue{From: from, Placement: state.Placement(), Masters: map[int]keyspace.Master{}, Owner: func(slot int) int { return state.Slots[slot].Group },
 		Limits: fence.Limits{Bytes: state.Settings.Bytes("migrate-big-bytes"), Elements: int64(state.Settings.Int("migrate-big-elements"))}}
 	for id, g := range state.Groups {
-		r.Masters[id] = keyspace.Master{Target: masterOf(state, id), Guard: &orphanGuard{o: o, group: id, master: g.Master, start: state}}
+		var remote []string
+		for _, server := range g.Servers {
+			if g.Remote(server.Addr) {
+				remote = append(remote, server.Addr)
+			}
+		}
+		r.Masters[id] = keyspace.Master{Target: masterOf(state, id), Remote: remote, Guard: &orphanGuard{o: o, group: id, master: g.Master, start: state}}
 	}
 	logged := time.Now()
 	r.Progress = func(moved int64) {

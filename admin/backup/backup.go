@@ -6,6 +6,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -75,22 +76,30 @@ func tlsOf(e admin.Export) secure.Client { return secure.ToServers(topology.Sett
 
 // group is the backup's view of a group in an admin.Export.
 type group struct {
-	ID       int
-	Master   string
-	Replicas []string
+	ID     int
+	Master string
+	// Site is empty if the cluster has no sites. Replicas lists only the replicas there, and RemoteMaster is set if the master is elsewhere.
+	Site         string
+	Replicas     []string
+	RemoteMaster bool
 	// Auth is set for a managed group, or if the operator has added the group's password to cluster.json.
 	Auth topology.Credentials
 }
 
-func groupsOf(e admin.Export) []group {
+// groupsOf returns the groups without their remote replicas.
+func groupsOf(e admin.Export) []group { return groupsAt(e, "") }
+
+// groupsAt returns the groups with their replicas at a site. An empty site selects that of each group's master.
+func groupsAt(e admin.Export, site string) []group {
 	groups := make([]group, len(e.Groups))
 	for i, g := range e.Groups {
-		groups[i] = group{ID: g.ID, Master: g.Master}
+		at := cmp.Or(site, g.Site())
+		groups[i] = group{ID: g.ID, Master: g.Master, Site: at, RemoteMaster: at != g.Site()}
 		if g.Password != "" {
 			groups[i].Auth = topology.Credentials{User: g.User, Password: g.Password}
 		}
 		for _, server := range g.Servers {
-			if server.Addr != g.Master {
+			if server.Addr != g.Master && cmp.Or(server.Site, g.Site()) == at {
 				groups[i].Replicas = append(groups[i].Replicas, server.Addr)
 			}
 		}

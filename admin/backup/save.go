@@ -119,9 +119,13 @@ func (s *saver) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	site, err := s.siteOfNode(ctx, e)
+	if err != nil {
+		return err
+	}
 	s.tls = tlsOf(e)
 	managed, denied := s.managedAccess(ctx, e)
-	for _, g := range groupsOf(e) {
+	for _, g := range groupsAt(e, site) {
 		if slices.Contains(managed.Groups, g.ID) {
 			g.Auth.Password = managed.Password
 		}
@@ -154,6 +158,9 @@ func (s *saver) begin(ctx context.Context) error {
 		if s.users, err = s.Ask(ctx, "CODIS.USERS"); err != nil {
 			return fmt.Errorf("read the users: %w", err)
 		}
+	}
+	if _, err := s.siteOfNode(ctx, e); err != nil { // the lease may have expired
+		return err
 	}
 	if s.table, _, err = s.export(ctx); err == nil && !bytes.Equal(before, s.table) {
 		err = fmt.Errorf("%w: the topology changed while the snapshots were starting", errAgain)
@@ -198,8 +205,9 @@ func (s *saver) readLayout(ctx context.Context, groups []admin.Group) (l layout,
 // checkSources checks the source servers against the cluster's records, which reveal problems that a server itself does not: a
 // restarted master that the cluster has not accepted may be empty, and a diverged replica may have reset its error counter.
 func (s *saver) checkSources(groups []admin.Group) error {
-	recorded := map[string]admin.Server{}
+	recorded, replicated := map[string]admin.Server{}, map[string]bool{}
 	for _, g := range groups {
+		replicated[g.Master] = len(g.Servers) > 1
 		for _, server := range g.Servers {
 			recorded[server.Addr] = server
 		}
@@ -209,7 +217,7 @@ func (s *saver) checkSources(groups []admin.Group) error {
 			s.excluded[addr] = fmt.Errorf("%w: %s; see codis info", audit.ErrDiverged, addr)
 			return fmt.Errorf("%w: %w", errAgain, s.excluded[addr])
 		}
-		if id := recorded[snap.group.Master].RunID; id != "" && id != snap.masterRunID && len(snap.group.Replicas) > 0 {
+		if id := recorded[snap.group.Master].RunID; id != "" && id != snap.masterRunID && replicated[snap.group.Master] {
 			return fmt.Errorf("master %s of group %d has restarted and may have older data than its replicas; see codis info, and retry when the group has recovered", snap.group.Master, snap.group.ID)
 		}
 	}
@@ -227,7 +235,11 @@ func (c Config) export(ctx context.Context) (text []byte, e admin.Export, err er
 	}
 	for _, job := range jobs {
 		if len(job.Batches) > 0 || job.Rule != "" && job.EndedAt == nil {
-			return nil, e, fmt.Errorf("%w: wait for job %d (codis job %d wait), or cancel it", ErrMoving, job.ID, job.ID)
+			err := fmt.Errorf("%w: wait for job %d (codis job %d wait), or cancel it", ErrMoving, job.ID, job.ID)
+			if job.Reason != "" {
+				err = fmt.Errorf("%w; %s", err, job.Reason)
+			}
+			return nil, e, err
 		}
 	}
 	if text, err = c.Ask(ctx, "CODIS.EXPORT"); err != nil {

@@ -52,7 +52,9 @@ type snapshot struct {
 // open chooses the source and waits until it can fork immediately.
 func (s *snapshot) open(ctx context.Context, c Config) (err error) {
 	c.Auth = cmp.Or(s.group.Auth, c.Auth)
-	if s.master, err = redis.Dial(ctx, c.target(s.group.Master)); err != nil {
+	if s.master, err = redis.Dial(ctx, c.target(s.group.Master)); errors.Is(err, redis.ErrUnreachable) && s.group.RemoteMaster {
+		return cutOff(s.group.Site, err)
+	} else if err != nil {
 		return err
 	}
 	s.source = s.master
@@ -73,6 +75,11 @@ func (s *snapshot) open(ctx context.Context, c Config) (err error) {
 			break
 		}
 		s.excluded[addr] = err
+	}
+	if s.group.RemoteMaster {
+		if err := s.checkRemote(ctx, master); err != nil {
+			return err
+		}
 	}
 	if err := s.awaitIdle(ctx); err != nil {
 		return err

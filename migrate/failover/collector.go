@@ -47,7 +47,7 @@ var (
 // Per-group metrics, from the topology and the probes.
 var (
 	groupMasterDesc    = describe("group_master_up", "1 if the group's master responds to this node.", ofGroup)
-	groupReplicasDesc  = describe("group_replicas_in_sync", "Number of reachable replicas that are connected to the group's master.", ofGroup)
+	groupReplicasDesc  = describe("group_replicas_in_sync", "Number of reachable replicas that are connected to the group's master, other than those at another site.", ofGroup)
 	groupPossibleDesc  = describe("group_failover_possible", "1 if this node expects an automatic failover to succeed should the group's master fail now.", ofGroup)
 	groupSlotsDesc     = describe("group_slots", "Number of slots that the group owns.", ofGroup)
 	groupPromotionDesc = describe("group_turn_seconds", "Elapsed time of the failover or switchover in progress; 0 if there is none.", ofGroup)
@@ -93,7 +93,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 				out.gauge(keysDesc, float64(keys), server.Addr, label)
 			}
 			out.gauge(divergedDesc, number(h.Diverged(g)), server.Addr, label)
-			if !isMaster && !h.Diverged(g) && h.State == probe.StateUp && h.LinkUp && h.Follows == g.Master {
+			if !isMaster && !g.Remote(server.Addr) && !h.Diverged(g) && h.State == probe.StateUp && h.LinkUp && h.Follows == g.Master {
 				inSync++
 			}
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
@@ -16,6 +17,8 @@ import (
 type Master struct {
 	Target redis.Target
 	Guard  Guard
+	// Remote lists the replicas at other sites. Those that have stopped acknowledging are not waited for.
+	Remote []string
 }
 
 // master is an open connection to a Master.
@@ -51,7 +54,13 @@ func (b *rescuer) master(ctx context.Context, group int) (*master, error) {
 	m := &master{Master: selectDB, c: c}
 	r, err := c.Do(ctx, "INFO", "replication")
 	if err == nil {
-		m.connected, err = strconv.Atoi(resp.ParseInfo(r.Text())["connected_slaves"])
+		info := resp.ParseInfo(r.Text())
+		m.connected, err = strconv.Atoi(info["connected_slaves"])
+		for _, addr := range redis.Stalled(info) {
+			if slices.Contains(m.Remote, addr) {
+				m.connected--
+			}
+		}
 	}
 	if err != nil {
 		c.Close()

@@ -94,6 +94,11 @@ func Followers(info resp.Info) []string {
 	return replicaAddrs(info, func(fields map[string]string) bool { return fields["state"] == "online" && fields["offset"] != "0" })
 }
 
+// Stalled returns the addresses of the connected replicas that have missed an acknowledgement, which they send every second.
+func Stalled(info resp.Info) []string {
+	return replicaAddrs(info, func(fields map[string]string) bool { return fields["lag"] != "0" && fields["lag"] != "1" })
+}
+
 // replicaAddrs returns the addresses of the replicas whose INFO fields satisfy keep.
 func replicaAddrs(info resp.Info, keep func(fields map[string]string) bool) []string {
 	var list []string

@@ -39,6 +39,7 @@ type exportGroup struct {
 type exportServer struct {
 	Addr    string `json:"addr"`
 	Zone    string `json:"zone,omitempty"`
+	Site    string `json:"site,omitempty"`
 	Version string `json:"version"`
 }
 
@@ -48,6 +49,7 @@ type exportNode struct {
 	PeerAddr string `json:"peer_addr"`
 	HTTPAddr string `json:"http_addr"`
 	Zone     string `json:"zone,omitempty"`
+	Site     string `json:"site,omitempty"`
 	Version  string `json:"version"`
 	Voter    bool   `json:"voter"`
 }
@@ -75,7 +77,7 @@ func ExportOf(s *topology.State) Export {
 		g := s.Groups[id]
 		row := exportGroup{ID: id, Master: g.Master}
 		for _, srv := range g.Servers {
-			row.Servers = append(row.Servers, exportServer{Addr: srv.Addr, Zone: srv.Zone, Version: srv.Version})
+			row.Servers = append(row.Servers, exportServer{Addr: srv.Addr, Zone: srv.Zone, Site: srv.Site, Version: srv.Version})
 		}
 		if g.Auth != nil {
 			row.User = g.Auth.User
@@ -102,7 +104,7 @@ func ExportOf(s *topology.State) Export {
 	for _, id := range slices.Sorted(maps.Keys(s.Nodes)) {
 		n := s.Nodes[id]
 		e.Nodes = append(e.Nodes, exportNode{ID: id, Addr: n.Addr, PeerAddr: n.PeerAddr, HTTPAddr: n.HTTPAddr,
-			Zone: n.Zone, Version: n.Version, Voter: n.Voter})
+			Zone: n.Zone, Site: n.Site, Version: n.Version, Voter: n.Voter})
 	}
 	return e
 }

@@ -225,7 +225,8 @@ func (r Import) settings() []topology.SettingSet {
 func (g exportGroup) add(a *backend.Attacher) topology.GroupAdd {
 	servers := a.Servers()
 	for at := range servers {
-		servers[at].Zone = g.zoneOf(servers[at].Addr)
+		listed := g.server(servers[at].Addr)
+		servers[at].Zone, servers[at].Site = listed.Zone, listed.Site
 	}
 	return topology.GroupAdd{ID: g.ID, Servers: servers, Auth: g.auth()}
 }

@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,6 +28,7 @@ func (im *Importer) inspectImport(ctx context.Context, state *topology.State, r 
 	r.handovers = nil
 	for i := range r.Groups {
 		g := &r.Groups[i]
+		r.fitSites(state, g)
 		a := &backend.Attacher{Redis: im.Redis, State: &future, Auth: g.auth()}
 		if err := r.inspectGroup(ctx, a, g); err != nil {
 			return nil, fmt.Errorf("group %d: %w", g.ID, err)
@@ -40,6 +42,28 @@ func (im *Importer) inspectImport(ctx context.Context, state *topology.State, r 
 		groups = append(groups, a)
 	}
 	return groups, nil
+}
+
+// fitSites removes the labels of sites without nodes, which puts those servers at the primary site. It skips a remote replica that
+// would then be at its master's site, where it would be a failover candidate.
+func (r *Import) fitSites(s *topology.State, g *exportGroup) {
+	known := func(site string) string {
+		if len(s.NodesAt(site)) == 0 {
+			return ""
+		}
+		return site
+	}
+	home := g.Site()
+	var kept []exportServer
+	for _, server := range g.Servers {
+		site := cmp.Or(server.Site, home)
+		if server.Site = known(site); site != home && (server.Site == "" || server.Site == cmp.Or(known(home), s.Sites.Primary)) {
+			r.notef("warning: group %d: skipped replica %s, because this cluster has no second site named %s; see codis docs sites", g.ID, server.Addr, operation.Quote(site))
+			continue
+		}
+		kept = append(kept, server)
+	}
+	g.Servers = kept
 }
 
 // inspectGroup reduces g to the servers that will be imported.
@@ -74,7 +98,7 @@ func (r *Import) inspectGroup(ctx context.Context, a *backend.Attacher, g *expor
 	if err := a.Accept(master); err != nil {
 		return err
 	}
-	kept := []exportServer{{Addr: g.Master, Zone: g.zoneOf(g.Master)}}
+	kept := []exportServer{{Addr: g.Master, Zone: g.server(g.Master).Zone, Site: g.Site()}}
 	for _, server := range g.Servers {
 		if server.Addr == g.Master {
 			continue

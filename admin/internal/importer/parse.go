@@ -99,10 +99,14 @@ func (g exportGroup) auth() *topology.Credentials {
 	return &topology.Credentials{User: g.User, Password: g.Password}
 }
 
-func (g exportGroup) zoneOf(addr string) string {
+// Site returns the site of the group's master, or "".
+func (g exportGroup) Site() string { return g.server(g.Master).Site }
+
+// server returns the group's server with an address, or the zero value.
+func (g exportGroup) server(addr string) exportServer {
 	at := slices.IndexFunc(g.Servers, func(s exportServer) bool { return s.Addr == addr })
 	if at < 0 {
-		return ""
+		return exportServer{}
 	}
-	return g.Servers[at].Zone
+	return g.Servers[at]
 }

@@ -129,9 +129,15 @@ func checkEach(names []string, check func(name string) Obstacle) []Obstacle {
 }
 
 // checkNodes verifies that every member has stored the current step of the cluster secret's rotation. Nodes that are expected to
-// rejoin after a recovery or reset count as unreachable members.
+// rejoin after a recovery, reset or forced promotion count as unreachable members. An old site that lacked the secret could never learn
+// that it must stop serving.
 func (r *Rotator) checkNodes(ctx context.Context, s *topology.State) []Obstacle {
-	return checkEach(append(slices.Sorted(maps.Keys(s.Nodes)), s.Fleet.Awaited...), func(id string) Obstacle {
+	ids := slices.AppendSeq(slices.Clone(s.Fleet.Awaited), maps.Keys(s.Nodes))
+	for _, n := range s.Sites.Former {
+		ids = append(ids, n.ID)
+	}
+	slices.Sort(ids)
+	return checkEach(slices.Compact(ids), func(id string) Obstacle {
 		switch err := r.store.CheckSecret(ctx, id, s.Rotations.Cluster); {
 		case errors.Is(err, raftstore.ErrOldSecret):
 			return Obstacle{Subject: "node " + id, Reason: err.Error()}

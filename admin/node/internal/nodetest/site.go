@@ -50,9 +50,16 @@ func NewSiteOf(t *testing.T, binary string, capacities ...int) *Site {
 	for _, capacity := range capacities {
 		s.Add(capacity)
 	}
-	Do(t, s.Nodes["n1"].Addr, "CODIS.CONFIG", "SET", "hold-deadline", "30s", "durability-timeout", "30s", "backend-timeout", "40s",
-		"backend-dial-timeout", "10s", "failover-interval", "0")
+	if len(capacities) > 0 {
+		s.Relax()
+	}
 	return s
+}
+
+// Relax sets timeouts that tolerate a loaded machine. NewSite calls it if it has started a node.
+func (s *Site) Relax() {
+	Do(s.T, s.Nodes["n1"].Addr, "CODIS.CONFIG", "SET", "hold-deadline", "30s", "durability-timeout", "30s", "backend-timeout", "40s",
+		"backend-dial-timeout", "10s", "failover-interval", "0")
 }
 
 // Install replaces the redis-server wrapper script. Running servers are not affected.
@@ -84,8 +91,9 @@ func (s *Site) AddWith(capacity int, more func(*Process) []string) *Process {
 		flags = append(flags, "--join", s.Addrs())
 	}
 	p := NewProcess(s.T, s.binary, id, flags...)
-	p.Flags = append(p.Flags, more(p)...)
 	p.Dir += ` "it's" é`
+	flags = more(p)
+	p.Flags = append(p.Flags, flags...)
 	p.Start(s.T)
 	s.Nodes[id] = p
 	s.T.Cleanup(func() { s.PowerOff(id) })
