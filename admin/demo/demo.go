@@ -181,7 +181,11 @@ func (d *demo) guide(ctx context.Context) error {
 	}
 	var b strings.Builder
 	for _, n := range d.layout.Nodes {
-		fmt.Fprintf(&b, "node %-4s %s   http://%s/\n", n.ID, n.Addr, n.HTTPAddr)
+		fmt.Fprintf(&b, "node %-4s %s   http://%s/", n.ID, n.Addr, n.HTTPAddr)
+		if n.Site != "" {
+			b.WriteString("   site " + n.Site)
+		}
+		b.WriteString("\n")
 	}
 	for _, g := range groups {
 		fmt.Fprintf(&b, "group %-3d %s", g.ID, g.Master)
@@ -210,6 +214,12 @@ func (d *demo) guide(ctx context.Context) error {
 	if d.layout.managed() {
 		fmt.Fprintf(&b, "  %s scale --groups %d --addr %s\n", d.Codis, len(groups)+1, first.Addr)
 	}
+	if d.Standby {
+		fmt.Fprintf(&b, "  %s sites --addr %s\n", d.Codis, last.Addr)
+		for _, site := range []string{standbySite, primarySite} {
+			fmt.Fprintf(&b, "  %s site promote %s --addr %s\n", d.Codis, site, first.Addr)
+		}
+	}
 	d.printf("%s", b.String())
 	return nil
 }
@@ -229,6 +239,7 @@ Ports that are in use are skipped. Ctrl-C stops everything.
 
    codis demo
    codis demo --nodes 5 --groups 4 --dir ./demo
+   codis demo --sites 2
 
 With --dir, the data is kept and the next run restarts the same cluster.`,
 		Flags: []cli.Flag{
@@ -236,6 +247,7 @@ With --dir, the data is kept and the next run restarts the same cluster.`,
 			number("nodes", "Number of nodes", d.Nodes),
 			number("groups", "Number of groups", d.Groups),
 			number("replicas", "Number of replicas per group", d.Replicas),
+			number("sites", "Number of sites; 2 adds a standby site with the same number of nodes", d.sites()),
 			&cli.StringFlag{Name: "dir", Usage: "Directory for data and logs, kept between runs", DefaultText: "a temporary directory"},
 			&cli.StringFlag{Name: "redis-server", Usage: "Server binary to run", DefaultText: "redis-server or valkey-server on the PATH"},
 		},
@@ -260,7 +272,10 @@ func action(c *cli.Context) error {
 
 // shapeOf returns the Shape selected by the flags. Omitted flags keep their values from the last run in this directory.
 func shapeOf(c *cli.Context) (Shape, error) {
-	s := Shape{Port: c.Int("port"), Nodes: c.Int("nodes"), Groups: c.Int("groups"), Replicas: c.Int("replicas")}
+	s := Shape{Port: c.Int("port"), Nodes: c.Int("nodes"), Groups: c.Int("groups"), Replicas: c.Int("replicas"), Standby: c.Int("sites") == 2}
+	if c.Int("sites") != s.sites() {
+		return s, fmt.Errorf("%w: --sites %d: must be 1 or 2", ErrInvalid, c.Int("sites"))
+	}
 	dir := c.String("dir")
 	if dir == "" {
 		return s, nil
@@ -268,6 +283,9 @@ func shapeOf(c *cli.Context) (Shape, error) {
 	old, found, err := loadLayout(dir)
 	if err != nil || !found {
 		return s, err
+	}
+	if !c.IsSet("sites") {
+		s.Standby = old.Shape.Standby
 	}
 	for _, f := range []struct {
 		name    string

@@ -19,7 +19,21 @@ type Shape struct {
 	Nodes    int `json:"nodes"`
 	Groups   int `json:"groups"`
 	Replicas int `json:"replicas"`
+	// Standby adds a second site with the same number of nodes.
+	Standby bool `json:"standby,omitempty"`
 }
+
+// The names of the sites of a demo with a standby.
+const primarySite, standbySite = "east", "west"
+
+func (s Shape) sites() int {
+	if s.Standby {
+		return 2
+	}
+	return 1
+}
+
+func (s Shape) allNodes() int { return s.Nodes * s.sites() }
 
 // DefaultShape returns three nodes and two groups with one replica each.
 func DefaultShape() Shape { return Shape{Port: 19000, Nodes: 3, Groups: 2, Replicas: 1} }
@@ -43,11 +57,11 @@ func (s Shape) httpPort() int {
 	return s.Port + httpOffset
 }
 
-func (s Shape) servers() int { return s.Groups * (1 + s.Replicas) }
+func (s Shape) servers() int { return s.Groups * (s.sites() + s.Replicas) }
 
 // capacity returns the number of servers that each node may run: its share of the demo's servers, plus two spare for scaling and
 // replacements.
-func (s Shape) capacity() int { return (s.servers()+s.Nodes-1)/s.Nodes + 2 }
+func (s Shape) capacity() int { return (s.Groups*(1+s.Replicas)+s.Nodes-1)/s.Nodes + 2 }
 
 // manageable reports whether the nodes can run the servers. A group's servers never share a node.
 func (s Shape) manageable() bool { return s.Replicas < s.Nodes && s.capacity() <= maxCapacity }
@@ -60,9 +74,11 @@ func (s Shape) validate() error {
 		return fmt.Errorf("%w: --groups %d: must be 1 to 50", ErrInvalid, s.Groups)
 	case s.Replicas < 0 || s.Replicas > 5:
 		return fmt.Errorf("%w: --replicas %d: must be 0 to 5", ErrInvalid, s.Replicas)
-	case s.Port < 1 || s.Port+httpOffset+s.Nodes > 65535:
+	case s.Port < 1 || s.Port+httpOffset+s.allNodes() > 65535:
 		return fmt.Errorf("%w: --port %d: must be 1 to %d, because each node also listens on its port + %d and + %d",
-			ErrInvalid, s.Port, 65535-httpOffset-s.Nodes, peerOffset, httpOffset)
+			ErrInvalid, s.Port, 65535-httpOffset-s.allNodes(), peerOffset, httpOffset)
+	case s.Standby && !s.manageable():
+		return fmt.Errorf("%w: --sites 2 needs managed servers: use more --nodes, or fewer --replicas or --groups", ErrInvalid)
 	}
 	return nil
 }
@@ -81,6 +97,7 @@ type node struct {
 	Addr     string `json:"addr"`
 	PeerAddr string `json:"peer_addr"`
 	HTTPAddr string `json:"http_addr"`
+	Site     string `json:"site,omitempty"`
 }
 
 func (l layout) managed() bool { return l.ServerPort != 0 }
@@ -89,7 +106,7 @@ func (l layout) managed() bool { return l.ServerPort != 0 }
 func newLayout(s Shape, free func(port int) bool) (layout, []string, error) {
 	p := newPicker(free)
 	// The picker keeps pointers into both slices, so they must not grow.
-	l := layout{Shape: s, Nodes: make([]node, s.Nodes)}
+	l := layout{Shape: s, Nodes: make([]node, s.allNodes())}
 	if !s.manageable() {
 		l.Groups = make([]Group, s.Groups)
 	}
@@ -97,6 +114,9 @@ func newLayout(s Shape, free func(port int) bool) (layout, []string, error) {
 		n := &l.Nodes[i]
 		id := fmt.Sprintf("n%d", i+1)
 		n.ID = id
+		if s.Standby {
+			n.Site = []string{primarySite, standbySite}[i/s.Nodes]
+		}
 		p.want(s.Port+i, "node "+id, &n.Addr)
 		p.want(s.Port+peerOffset+i, "node "+id+", peers", &n.PeerAddr)
 		p.want(s.httpPort()+i, "node "+id+", HTTP", &n.HTTPAddr)
@@ -130,8 +150,8 @@ func (l layout) all() []string {
 // state.
 func (l layout) fits(s Shape, dir string, free func(port int) bool) error {
 	if l.Shape != s {
-		return fmt.Errorf("%w: the demo in %s was created with --port %d --nodes %d --groups %d --replicas %d: omit these flags or use another --dir",
-			ErrInvalid, dir, l.Shape.Port, l.Shape.Nodes, l.Shape.Groups, l.Shape.Replicas)
+		return fmt.Errorf("%w: the demo in %s was created with --port %d --nodes %d --groups %d --replicas %d --sites %d: omit these flags or use another --dir",
+			ErrInvalid, dir, l.Shape.Port, l.Shape.Nodes, l.Shape.Groups, l.Shape.Replicas, l.Shape.sites())
 	}
 	for _, addr := range l.all() {
 		port, err := strconv.Atoi(portOf(addr))

@@ -18,8 +18,8 @@ func Scale(ctx context.Context, addr string, s Shape) error {
 		if err := Query(ctx, addr, &f, "CODIS.SERVERS"); err != nil {
 			return err
 		}
-		if up := slices.DeleteFunc(f.Machines, func(m admin.Machine) bool { return !m.Up }); len(up) < s.Nodes {
-			return fmt.Errorf("%d of %d nodes have reported", len(up), s.Nodes)
+		if up := slices.DeleteFunc(f.Machines, func(m admin.Machine) bool { return !m.Up }); len(up) < s.allNodes() {
+			return fmt.Errorf("%d of %d nodes have reported", len(up), s.allNodes())
 		}
 		return send(ctx, addr, "CODIS.SCALE", "GROUPS", strconv.Itoa(s.Groups), "REPLICAS", strconv.Itoa(s.Replicas))
 	}); err != nil {
@@ -34,6 +34,24 @@ func Scale(ctx context.Context, addr string, s Shape) error {
 			return final(fmt.Errorf("start the servers: %s", f.Task.Reason))
 		case !f.Settled:
 			return fmt.Errorf("in progress: %q", slices.Concat(f.Activity, f.Blocked))
+		}
+		return nil
+	})
+}
+
+// addStandby makes the second site the standby, and waits until it could take over.
+func addStandby(ctx context.Context, addr string) error {
+	if err := change(ctx, addr, "CODIS.SITE", "STANDBY", standbySite); err != nil {
+		return err
+	}
+	return poll(ctx, "the standby site to synchronize", func(ctx context.Context) error {
+		var all admin.Sites
+		if err := Query(ctx, addr, &all, "CODIS.SITES"); err != nil {
+			return err
+		}
+		site := all.Sites[len(all.Sites)-1]
+		if !site.CanTakeOver || slices.ContainsFunc(site.Groups, func(g admin.SiteGroup) bool { return !g.Connected }) {
+			return fmt.Errorf("site %s is not ready: %q", site.Name, site.Why)
 		}
 		return nil
 	})

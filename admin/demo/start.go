@@ -34,7 +34,7 @@ func (d *demo) start(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := WaitVoters(ctx, nodes); err != nil {
+	if err := WaitVoters(ctx, nodes[:d.Nodes]); err != nil {
 		return err
 	}
 	if served, err := slotsServed(ctx, nodes[0]); err != nil || served < topology.SlotCount {
@@ -74,7 +74,10 @@ func (d *demo) form(ctx context.Context, node string) error {
 	if !d.layout.managed() {
 		return Form(ctx, node, d.layout.Groups)
 	}
-	return Scale(ctx, node, d.Shape)
+	if err := Scale(ctx, node, d.Shape); err != nil || !d.Standby {
+		return err
+	}
+	return addStandby(ctx, node)
 }
 
 func (d *demo) startNode(ctx context.Context, i int) error {
@@ -83,6 +86,9 @@ func (d *demo) startNode(ctx context.Context, i int) error {
 		"--addr", n.Addr, "--peer-addr", n.PeerAddr, "--http-addr", n.HTTPAddr}
 	if d.layout.managed() {
 		args = append(args, "--servers", strconv.Itoa(d.capacity()), "--server-port", strconv.Itoa(d.layout.ServerPort), "--redis-server", d.RedisServer)
+	}
+	if n.Site != "" {
+		args = append(args, "--site", n.Site)
 	}
 	if i > 0 {
 		args = append(args, "--join", d.layout.Nodes[0].Addr)

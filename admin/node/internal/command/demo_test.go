@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -75,6 +76,33 @@ func waitGone(tb testing.TB, pids []int) {
 // freeBase reserves the client, peer, HTTP and server ports of a demo, and returns the first client port.
 func freeBase(tb testing.TB) int {
 	return resptest.FreePort(tb, 1, 2, 3, 100, 101, 102, 103, 10000, 10001, 10002, 10003, 20000, 20001, 20002, 20003)
+}
+
+// TestDemoWithTwoSites runs every command that the demo suggests.
+func TestDemoWithTwoSites(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 6, 2)
+	nodetest.WantExit(t, 2, "--sites 3: must be 1 or 2", "demo", "--sites", "3")
+	nodetest.WantExit(t, 2, "needs managed servers", "demo", "--sites", "2", "--nodes", "1")
+	base := resptest.FreePort(t, 1, 2, 3, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 10000, 10001, 10002, 10003, 20000, 20001, 20002, 20003)
+	d := startDemo(t, "--sites", "2", "--nodes", "2", "--groups", "1", "--port", strconv.Itoa(base))
+	nodes := d.waitReady(t)
+	d.Await("site promote east")
+	_, commands, _ := strings.Cut(d.Output(), "Try:\n")
+	var all string
+	for line := range strings.Lines(commands) {
+		args := strings.Fields(line)
+		out, err := exec.CommandContext(nodetest.Within(t, nodetest.Timeout), args[0], args[1:]...).CombinedOutput()
+		if all += string(out); err != nil {
+			t.Fatalf("%s: %v\n%s", line, err, all)
+		}
+	}
+	nodetest.WantText(t, all, "hello", "west  standby", "west  primary", "east  standby")
+	nodetest.WantGet(t, nodes[3], "greeting", "hello")
+	d.Signal(syscall.SIGINT)
+	if !d.Succeeded() {
+		t.Error(d.Output())
+	}
 }
 
 func TestDemo(t *testing.T) {
