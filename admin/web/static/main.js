@@ -20,10 +20,11 @@ import { nodes } from "./views/nodes.js";
 import { overview } from "./views/overview.js";
 import { requests } from "./views/requests.js";
 import { settings } from "./views/settings.js";
+import { sites } from "./views/sites.js";
 import { slots } from "./views/slots.js";
 import { users } from "./views/users.js";
 
-const views = { overview, machines, slots, groups, nodes, requests, clients, keys, jobs, history, users, settings, login };
+const views = { overview, machines, slots, groups, nodes, sites, requests, clients, keys, jobs, history, users, settings, login };
 const main = document.getElementById("main");
 
 function draw() {

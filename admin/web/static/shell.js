@@ -10,7 +10,7 @@ import { theme, nextTheme } from "./theme.js";
 import { clusters } from "./clusters.js";
 import { button, lamp } from "./ui.js";
 
-const entries = ["overview", "machines", "slots", "groups", "nodes", "requests", "clients", "keys", "jobs", "history", "users", "settings"];
+const entries = ["overview", "machines", "slots", "groups", "nodes", "sites", "requests", "clients", "keys", "jobs", "history", "users", "settings"];
 
 // drawShell draws the frame. views are by name.
 export function drawShell(views, logOut) {
@@ -44,7 +44,7 @@ const pills = { ok: ["ok", "Healthy"], degraded: ["warning", "Degraded"], critic
 function navigation(views) {
   const o = store.data.overview;
   const counts = { jobs: o?.counts.jobs_running, slots: o?.counts.slots_moving };
-  return h("ul", { class: store.menu ? "open" : "" }, [...entries.map((name) =>
+  return h("ul", { class: store.menu ? "open" : "" }, [...entries.filter((name) => !views[name].hidden?.()).map((name) =>
     h("li", { key: name }, h("a", {
       href: `#/${name}`, "aria-current": store.route.view === name ? "page" : null,
     }, icon(name), h("span", {}, views[name].title),

@@ -88,7 +88,8 @@ export function attachServer(g) {
 }
 
 export function detachServer(g, s) {
-  const last = () => latest(g).servers.length === 2 && latest(g).slots > 0;
+  const local = () => latest(g).servers.filter((one) => one.site === s.site);
+  const last = () => local().length === 2 && local().some((one) => one.role === "master") && latest(g).slots > 0;
   const masterless = () => latest(g).servers.some((one) => one.role === "master" && one.state !== "up");
   openDialog({
     title: `Detach ${s.addr}`, danger: true, submit: "Detach",

@@ -15,7 +15,7 @@ export function addNode() {
   const hasSecret = () => !store.data.overview?.warnings.some((w) => w.code === "no-secret");
   openDialog({
     title: "Add a node", submit: "Create the command",
-    values: { addr: "", dir: hasSecret() ? "/var/lib/codis" : "", servers: "3", zone: "" },
+    values: { addr: "", dir: hasSecret() ? "/var/lib/codis" : "", servers: "3", zone: "", site: store.data.nodes?.find((n) => n.self)?.site ?? "" },
     ready: ({ values }) => /^\S+:\d+$/.test(values.addr.trim()) && values.dir.trim() !== "" && /^\d+$/.test(values.servers) && store.data.nodes && store.data.overview,
     body: (form) => [
       !hasSecret() && callout("notice", h("p", {}, "This cluster has no secret, so the new node must run on the same machine and needs no token.")),
@@ -24,7 +24,8 @@ export function addNode() {
       field({ label: "Data directory", id: "f-dir" }, input(form, "dir")),
       h("div", { class: "row" },
         field({ label: "Maximum Redis servers", id: "f-servers", help: "0 runs only the proxy." }, input(form, "servers", { type: "number", min: 0, help: true })),
-        field({ label: "Zone (optional)", id: "f-zone" }, input(form, "zone"))),
+        field({ label: "Zone (optional)", id: "f-zone" }, input(form, "zone")),
+        store.data.nodes?.some((n) => n.site) && field({ label: "Site", id: "f-site" }, input(form, "site"))),
     ],
     async run({ values }) {
       const join = store.data.nodes.filter((n) => n.voter).map((n) => n.addr).join(",");

@@ -33,7 +33,7 @@ const few = 6;
 const filter = new Filter();
 
 function draw(list) {
-  const shown = filter.keep(list, (g) => [`group ${g.id}`, g.failover?.why, ...g.servers.flatMap((s) => [s.addr, s.state, s.zone])].join(" "));
+  const shown = filter.keep(list, (g) => [`group ${g.id}`, g.failover?.why, ...g.servers.flatMap((s) => [s.addr, s.state, s.zone, s.site])].join(" "));
   return [reads(), list.length > few && filter.box(shown, list, "groups"), shown.map((g) => group(g, list))];
 }
 
@@ -138,6 +138,7 @@ function servers(g) {
       { label: "Offset", numeric: true, cell: (s) => count(s.offset) },
       { label: "Memory", numeric: true, cell: (s) => bytes(s.memory_bytes) },
       { label: "Keys", numeric: true, cell: (s) => brief(s.keys) },
+      ...(g.servers[0]?.site ? [{ label: "Site", cell: (s) => s.site }] : []),
       { label: "Zone", cell: (s) => zone(g, s) },
       { label: "Actions", silent: true, cell: (s) => serverActions(g, s) },
     ],

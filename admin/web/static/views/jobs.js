@@ -77,6 +77,7 @@ function actions(job) {
       ? button("Resume", { role: "operate", click: verb("resume", "resumed"), kind: "primary", of: `job ${job.id}` })
       : button("Pause", { role: "operate", click: verb("pause", "will pause after the current batch"), of: `job ${job.id}` }),
     job.reason?.includes("FORCE") && button("Force…", { role: "operate", click: () => force(job), kind: "danger", of: `job ${job.id}` }),
+    job.reason?.includes("SKIP-STANDBY") && button("Skip standby…", { role: "operate", click: () => skipStandby(job), kind: "danger", of: `job ${job.id}` }),
     button("Limits…", { role: "operate", click: () => throttle(job), of: `job ${job.id}` }),
     button("Cancel…", { role: "operate", click: () => cancel(job), kind: "quiet", of: `job ${job.id}` }));
 }
@@ -114,6 +115,17 @@ function force(job) {
       checkbox(form, "sure", "Continue anyway", "Keys deleted on the target since their migration may reappear."),
     ],
     run: async () => finished(`Job ${job.id} resumed.`, await post(`/jobs/${job.id}/force`)),
+  });
+}
+
+/** @param {{id: number}} job */
+function skipStandby(job) {
+  openDialog({
+    title: `Continue job ${job.id} without the standby`, danger: true, submit: "Skip standby",
+    body: () => h("ul", { class: "consequences" },
+      h("li", {}, "Migrated keys are deleted at their source, although the standby site may lack their copies."),
+      h("li", {}, "If the primary site is lost before the standby catches up, every key of this job can be lost.")),
+    run: async () => finished(`Job ${job.id} no longer waits for the standby.`, await post(`/jobs/${job.id}/skip-standby`)),
   });
 }
 

@@ -10,7 +10,7 @@ import { removeButton } from "./nodes.js";
 
 /**
  * @typedef {{addr: string, group: number, role: ?string, state: string, error: ?string, external?: boolean}} Server
- * @typedef {{id: string, addr: string, zone: string, up: ?boolean}} Member
+ * @typedef {{id: string, addr: string, zone: string, site?: string, up: ?boolean}} Member
  * @typedef {{node: string, up: boolean, capacity: number, memory_bytes: number, version: ?string, drain: ?string, drained: boolean,
  *   problem: ?string, servers: Server[]}} Managed
  * @typedef {{live: boolean, settled: boolean, groups: number, replicas: number, task: ?{kind: string, state: string, reason: ?string},
@@ -97,7 +97,7 @@ function arrange(f, nodes, groups) {
 function machineCard({ host, node, managed, servers }) {
   return card({
     title: node?.id ?? host, id: node ? `machine-${node.id}` : `host-${host}`, kind: "machine",
-    note: node ? [node.addr, node.zone && `, zone ${node.zone}`] : "External servers", actions: node && nodeState(node, managed),
+    note: node ? [node.addr, node.site && `, site ${node.site}`, node.zone && `, zone ${node.zone}`] : "External servers", actions: node && nodeState(node, managed),
   },
   managed?.up && h("p", { class: "note" },
     [`${managed.servers.length} of ${plural(managed.capacity, "server")}`, `${bytes(managed.memory_bytes)} RAM`, managed.version].filter(Boolean).join(", ")),

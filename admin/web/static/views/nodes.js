@@ -32,7 +32,7 @@ const columns = [
   { label: "Role", cell: (n) => (n.role === "leader" ? h("span", { class: "tag" }, "leader") : n.role) },
   { label: "State", cell: (n) => [state(n), n.lease_left_ms > 0 && h("span", { class: "note block" }, `lease ${millis(n.lease_left_ms)}`)] },
   { label: "Client address", wide: true, cell: (n) => [h("code", {}, n.addr),
-    h("span", { class: "note block" }, [n.zone && `zone ${n.zone}`, n.version && `version ${n.version}`].filter(Boolean).join(", ")), certificate(n)] },
+    h("span", { class: "note block" }, [n.site && `site ${n.site}`, n.zone && `zone ${n.zone}`, n.version && `version ${n.version}`].filter(Boolean).join(", ")), certificate(n)] },
   { label: "Ops/s", numeric: true, cell: (n) => brief(n.ops_per_second) },
   { label: "p99", numeric: true, cell: (n) => micros(n.p99_us) },
   { label: "Clients", numeric: true, cell: (n) => count(n.clients) },

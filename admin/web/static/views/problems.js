@@ -53,6 +53,7 @@ const viewsByCode = {
   Machines: ["automation-blocked", "automation-paused", "task-failed", "supervisor", "memory-overcommitted", "shared-host", "shared-zone"],
   Slots: ["slots-unassigned", "cross-slot", "script-keys"],
   Nodes: ["voters-few", "voters-even", "nonvoters", "unconfirmed", "versions"],
+  Sites: ["site-unreachable", "site-abandoned", "standby-incomplete", "standby-lag"],
   Groups: ["masters-down", "refused"],
 };
 
