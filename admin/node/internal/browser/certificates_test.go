@@ -66,6 +66,9 @@ func TestPageCertificates(t *testing.T) {
 	row(s.Nodes["n2"].Addr, "certificate expires in 5 days")
 	row(s.Nodes["n3"].Addr, "certificate expires in 60 days")
 	p.review("node-certificates")
+	if eval[bool](p, "Boolean("+find("Sites")+")") {
+		t.Error("a cluster without sites has a link to them")
+	}
 
 	expired := ca.Issue(t, securetest.Expired)
 	row(s.Add(0, "--tls-cert-file", expired.Cert, "--tls-key-file", expired.Key).Addr, "certificate expired")

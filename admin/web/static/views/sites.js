@@ -51,11 +51,11 @@ const lag = (seconds) => (seconds !== null && seconds < 60 ? `${seconds.toFixed(
  */
 function siteCard(site, all) {
   const standby = site.role === "standby";
-  return card({ title: `Site ${site.name}`, id: `site-${site.name}`, actions: actions(site, all) },
+  const note = standby && (site.can_take_over ? lamp("ok", "Can take over") : lamp("warning", "Cannot take over"));
+  return card({ title: `Site ${site.name}`, id: `site-${site.name}`, kind: "site", note, actions: actions(site, all) },
     h("dl", { class: "facts" },
       fact("Role", site.role), fact("Nodes", site.nodes_up === null ? count(site.nodes) : `${site.nodes_up} of ${site.nodes} up`),
-      fact("Voters", count(site.voters)), fact("Masters", count(site.masters)), standby && fact("Lag", lag(site.lag_seconds)),
-      standby && fact("Takeover", site.can_take_over ? lamp("ok", "Can take over") : lamp("warning", "Cannot take over"))),
+      fact("Voters", count(site.voters)), fact("Masters", count(site.masters)), standby && fact("Lag", lag(site.lag_seconds))),
     standby && site.why.length > 0 && callout("warning", list(site.why)),
     site.former.length > 0 && callout("warning", h("p", {},
       `${plural(site.former.length, "node has", "nodes have")} not returned since the forced promotion: ${site.former.join(", ")}`)),
@@ -97,7 +97,7 @@ function setStandby(name) {
 }
 
 /**
- * Opens a dialog that shows a dry run first. After a failure, it repeats the dry run, because the losses may have changed.
+ * Opens a dialog that shows a dry run first. A forced promotion repeats it after a failure, because the losses may have changed.
  * @param {string} name
  * @param {{force: boolean}} options
  */
@@ -119,7 +119,7 @@ function promote(name, { force }) {
     ],
     async run(form) {
       const checked = notes !== null;
-      notes = null;
+      if (force) notes = null;
       form.values.sure = false;
       const reply = await post(path, { force, dry_run: !checked });
       if (checked) return finished(`Site ${name} is taking over.`, reply);
