@@ -263,6 +263,9 @@ func (v View) StopRisk(node string) string {
 		// While the master is in doubt, no replica is ready, and any running server may have the newest data.
 		running := v.Health[m.Addr].State.Alive() || v.Status(m).PID != 0
 		useful := v.Condition(m) == plan.Ready || running && v.problem(v.State.Groups[m.Group]) != ""
+		if g := v.State.Groups[m.Group]; g.Remote(m.Addr) && v.problem(g) == "" {
+			continue // it counts for neither failover nor durability
+		}
 		if others := v.readyWithout(m, f.Drains); useful && v.needed(m, f.Drains) && others < f.Replicas {
 			return fmt.Sprintf("group %d needs its server %s (other servers in sync: %d)", m.Group, m.Addr, others)
 		}

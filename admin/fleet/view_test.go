@@ -24,6 +24,10 @@ func TestStopRisk(t *testing.T) {
 		{"no spare replica by design", func(v View) { v.State.Settings["durability-replicas"] = "1" }, ""},
 		{"one of two replicas is missing", func(v View) { v.State.Fleet.Replicas = 2 }, ""},
 		{"writes need the remaining replica", func(v View) { v.State.Fleet.Replicas, v.State.Settings["durability-replicas"] = 2, "1" }, "ab"},
+		{"a remote replica neither helps nor is needed", func(v View) {
+			v.State.Fleet.Replicas, v.State.Settings["durability-replicas"] = 2, "1"
+			v.State.Groups[1].Servers[0].Site, v.State.Groups[1].Servers[1].Site = "east", "west"
+		}, "a"},
 		{"the master is down", func(v View) {
 			v.Health["a:1"], v.Health["b:1"] = probe.Health{State: probe.StateDown}, probe.Health{State: probe.StateUp}
 		}, "b"},

@@ -14,8 +14,8 @@ import (
 	"codis/testdata/lab/link"
 )
 
-// TestBackupsWithSites backs up at both sites, with the link slow and then stalled, and restores without sites. It ends with the
-// commands that must cope with a lost site.
+// TestBackupsWithSites backs up at both sites, with the link slow and then stalled, and restores with and without sites. It
+// also runs the commands that must cope with a lost site.
 func TestBackupsWithSites(t *testing.T) {
 	t.Parallel()
 	s, wan := nodetest.NewSite(t), link.New()
@@ -76,10 +76,20 @@ func TestBackupsWithSites(t *testing.T) {
 	run(west, 1, "needs the link to the primary site", "backup", t.TempDir())
 	run(east, 0, "", "fsck", "--repair", "--rescue")
 
-	fresh := nodetest.NewSite(t, 2)
-	fresh.Run("restore " + dir)
-	wantLayout(fresh, 2, 0)
-	wantKeys(t, dial(fresh), 500, 0)
+	nodetest.WantExit(t, 0, "", "copy", east.Addr, resptest.StartRedis(t).Addr, "--switch-over", "--server-password", s.Password())
+
+	plain := nodetest.NewSite(t, 2)
+	plain.Run("restore " + dir)
+	wantLayout(plain, 2, 0)
+	wantKeys(t, dial(plain), 500, 0)
+	twoSites := nodetest.NewSite(t, 2)
+	twoSites.Add(2, "--site", "west")
+	twoSites.Run("site standby west")
+	twoSites.Run("restore " + dir)
+	wantKeys(t, dial(twoSites), 500, 0)
+	if got := nodetest.Attached(nodetest.MachineOf(twoSites.Settled(), "n2")); len(got) != 2 || got[0].Role != "replica" || got[1].Role != "replica" {
+		t.Errorf("got %+v at the standby site, want two replicas", got)
+	}
 
 	// The old site needs the secret to learn that it must stop serving.
 	s.PowerOff(east.ID)
