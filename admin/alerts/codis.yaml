@@ -163,6 +163,25 @@ groups:
           description: It is down, is running a full sync, or is rejected by its master.
           docs: codis docs failover
           runbook: '"codis groups" shows its state. Check the Redis log for the cause (masterauth, client-output-buffer-limit replica).'
+      - alert: CodisStandbyLag
+        # Each node reports an upper bound, so the smallest one is the most accurate.
+        expr: (min by (job, site, group) (codis_standby_lag_seconds) < +Inf) > on (job) group_left () max by (job) (codis_standby_max_lag_seconds)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} at the standby site {{ $labels.site }} lags by {{ $value | humanizeDuration }}"
+          description: The lag exceeds the setting standby-max-lag. Losing the primary site would lose the writes of that period.
+          docs: codis docs sites
+          runbook: '"codis sites" shows the link and lag of each group. Check the link between the sites, its bandwidth, and the clocks.'
+      - alert: CodisStandbyIncomplete
+        expr: min by (job, site, group) (codis_standby_lag_seconds) == +Inf
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby site {{ $labels.site }} has no known copy of group {{ $labels.group }}"
+          description: Losing the primary site could lose all keys of the group.
+          docs: codis docs sites
+          runbook: '"codis sites" gives the reason. Wait for a running synchronization, restore the link, or attach a replica at that site to an external group.'
       - alert: CodisServerRoleWrong
         expr: max by (job, group, server) (codis_server_role_wrong) == 1
         for: 1m

@@ -426,3 +426,29 @@ tests:
         expr: ALERTS{alertname="CodisBackupOverdue", alertstate="firing"}
         exp_samples:
           - {labels: 'ALERTS{alertname="CodisBackupOverdue",alertstate="firing",job="c",severity="warning"}', value: 1}
+  - name: CodisStandbyLag
+    interval: 15s
+    input_series:
+      - {series: 'codis_standby_max_lag_seconds{job="c",instance="n1"}', values: '30x80'}
+      - {series: 'codis_standby_lag_seconds{job="c",instance="n1",site="west",group="1"}', values: '45x80'}
+      - {series: 'codis_standby_lag_seconds{job="c",instance="n1",site="west",group="2"}', values: '45x80'}
+      - {series: 'codis_standby_lag_seconds{job="c",instance="n4",site="west",group="2"}', values: '1x80'}
+      - {series: 'codis_standby_lag_seconds{job="c",instance="n1",site="west",group="3"}', values: '+Inf+0x80'}
+    promql_expr_test:
+      - eval_time: 18m
+        expr: ALERTS{alertname="CodisStandbyLag", alertstate="firing"}
+        exp_samples:
+          - {labels: 'ALERTS{alertname="CodisStandbyLag",alertstate="firing",group="1",job="c",severity="warning",site="west"}', value: 1}
+  - name: CodisStandbyIncomplete
+    interval: 15s
+    input_series:
+      - {series: 'codis_standby_max_lag_seconds{job="c",instance="n1"}', values: '30x80'}
+      - {series: 'codis_standby_lag_seconds{job="c",instance="n1",site="west",group="1"}', values: '45x80'}
+      - {series: 'codis_standby_lag_seconds{job="c",instance="n1",site="west",group="2"}', values: '+Inf+0x80'}
+      - {series: 'codis_standby_lag_seconds{job="c",instance="n4",site="west",group="2"}', values: '1x80'}
+      - {series: 'codis_standby_lag_seconds{job="c",instance="n1",site="west",group="3"}', values: '+Inf+0x80'}
+    promql_expr_test:
+      - eval_time: 18m
+        expr: ALERTS{alertname="CodisStandbyIncomplete", alertstate="firing"}
+        exp_samples:
+          - {labels: 'ALERTS{alertname="CodisStandbyIncomplete",alertstate="firing",group="3",job="c",severity="warning",site="west"}', value: 1}

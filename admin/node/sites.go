@@ -15,12 +15,15 @@ import (
 var standbyLagDesc = prometheus.NewDesc("codis_standby_lag_seconds",
 	"Age of the newest write of the group that the standby site is known to have; +Inf if it has no copy. Reported by the leader and the standby's nodes.", []string{"site", "group"}, nil)
 
+var standbyMaxLagDesc = prometheus.NewDesc("codis_standby_max_lag_seconds", "Value of the setting standby-max-lag. Reported by the leader and the standby's nodes.", nil, nil)
+
 func (n *Node) registerSiteMetrics(context.Context, *config.Ports) error {
 	return n.metrics.Register(prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) {
 		s := n.store.State()
 		if !warning.MeasuresLag(s, n.store.ID(), n.leads.Load()) {
 			return
 		}
+		ch <- prometheus.MustNewConstMetric(standbyMaxLagDesc, prometheus.GaugeValue, s.Settings.Duration("standby-max-lag").Seconds())
 		for _, c := range warning.CopiesAt(warning.Observation{State: s, Status: n.store.Status(), Servers: n.prober.Snapshot(), Now: time.Now()}, s.Sites.Standby) {
 			lag := math.Inf(1)
 			if c.Lag >= 0 {

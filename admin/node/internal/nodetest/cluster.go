@@ -342,5 +342,9 @@ func NewClusterWithAllMetrics(t *testing.T) *Cluster {
 	}
 	WantError(t, c.Addr(0), "not an integer", "INCR", "k1")
 	RunJob(t, c, topology.SlotMove{Start: 0, End: 99, From: 1, To: 2})
+	standby := NewConfig(t)
+	standby.ID, standby.Site = "standby", "west"
+	Must(t, c.Join(standby))
+	Do(t, c.Addr(0), "CODIS.SITE", "STANDBY", "west")
 	return c
 }
