@@ -195,7 +195,7 @@ func (b *leases) nodes(state *topology.State) map[string]NodeLease {
 		if a, known := b.ledger.Account(lease.HolderOf(node)); known {
 			found[id] = NodeLease{
 				Age: time.Duration(now - a.Heard), Acked: a.Acked, Left: time.Duration(max(0, a.Until-now)),
-				Disk: a.Disk, Fenced: a.Fenced(now), Appended: a.Appended,
+				Disk: a.Disk, Fenced: a.Fenced(now), Appended: b.leader.peers.contacts.appended(id),
 			}
 		}
 	}

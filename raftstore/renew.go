@@ -44,7 +44,7 @@ func (rn *renewer) renewal() lease.Renewal {
 	}
 	return lease.Renewal{
 		ID: rn.self.ID, Incarnation: rn.self.Incarnation, Starts: rn.local.current().Starts, Run: rn.local.runID,
-		Acked: rn.lease.Acked(), Applied: rn.state().Epoch, Format: int(rn.format()), Disk: disk, Appended: rn.logs.appended.Load(),
+		Acked: rn.lease.Acked(), Applied: rn.state().Epoch, Format: int(rn.format()), Disk: disk,
 	}
 }
 

@@ -77,7 +77,7 @@ type NodeLease struct {
 	Left time.Duration
 	// Disk is the DiskError that the node last reported; empty for none.
 	Disk string
-	// Appended is the Status.Appended that the node last reported in this term, or 0.
+	// Appended is the node's Status.Appended according to the entries that this leader has sent, or 0.
 	Appended int64
 	// Fenced reports that the node lost its lease because it did not adopt a table in time.
 	Fenced bool

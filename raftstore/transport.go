@@ -129,6 +129,7 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	t.contacts.note(id, err, stored)
 	if err == nil && stored != nil && *stored {
 		t.commits.stored(id, args)
+		t.contacts.noteStored(id, args.Entries[len(args.Entries)-1])
 	}
 	return err
 }
@@ -176,16 +177,33 @@ const contactFor = 15 * time.Second
 
 // lastContact is the outcome of the last message to another node.
 type lastContact struct {
-	at      time.Time // when the message completed
-	err     error     // nil if the node replied
-	refuses bool      // the node did not store the last entries
-	disk    string    // the disk error that the node has reported, if any
+	// appended is when the last entry that the node has stored was appended, in Unix milliseconds, or 0.
+	appended int64
+	at       time.Time // when the message completed
+	err      error     // nil if the node replied
+	refuses  bool      // the node did not store the last entries
+	disk     string    // the disk error that the node has reported, if any
 }
 
 // contacts tracks the last contact with each node.
 type contacts struct {
 	mu  sync.Mutex
 	met map[string]lastContact // guarded by mu
+}
+
+func (c *contacts) noteStored(id raft.ServerID, entry *raft.Log) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if m := c.met[string(id)]; !entry.AppendedAt.IsZero() {
+		m.appended = entry.AppendedAt.UnixMilli()
+		c.met[string(id)] = m
+	}
+}
+
+func (c *contacts) appended(id string) int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.met[id].appended
 }
 
 // note records the outcome of a message. stored reports whether its entries were stored, and is nil if it had none.

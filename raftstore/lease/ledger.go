@@ -30,8 +30,6 @@ type Renewal struct {
 	// Applied is the epoch of the table that the node has published. It is ahead of Acked
 	// while the router drains. Older versions send 0.
 	Applied uint64 `json:"applied,omitempty"`
-	// Appended is when the leader appended the last entry in the sender's log, in Unix milliseconds. Older versions send 0.
-	Appended int64 `json:"appended,omitempty"`
 	// Report is the sender's health report, which is opaque to the ledger.
 	Report []byte `json:"report,omitempty"`
 	// Format is the newest topology.Format that the node supports. It may be unknown to the leader.
@@ -53,8 +51,6 @@ type Account struct {
 	Until int64
 	// Format is the newest format that the holder supports, or 0 if not reported in this term.
 	Format topology.Format
-	// Appended is the last Renewal.Appended.
-	Appended int64
 	// Disk is the last Renewal.Disk.
 	Disk string
 
@@ -169,7 +165,7 @@ func (l *Ledger) Record(now int64, r Renewal, member topology.Node) error {
 		a.starts, a.run, a.released, a.Acked = r.Starts, r.Run, false, 0
 	}
 	a.node, a.Heard, a.Acked, a.Format = member, now, max(a.Acked, r.Acked), topology.Format(r.Format)
-	a.applied, a.Appended, a.Disk = r.Applied, r.Appended, r.Disk
+	a.applied, a.Disk = r.Applied, r.Disk
 	return nil
 }
 

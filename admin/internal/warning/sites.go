@@ -47,7 +47,7 @@ func tableAge(obs Observation, site string) time.Duration {
 		}
 	}
 	if newest == 0 {
-		return silent // none of them has reported to this leader
+		return silent // this leader has not reached any of them
 	}
 	return obs.Now.Sub(time.UnixMilli(newest))
 }
