@@ -148,7 +148,8 @@ func (t *twoSites) play(ctx context.Context, r siteRound) error {
 	if <-healed; err != nil {
 		return err
 	}
-	if err := errors.Join(t.restartNodes(ctx, t.nodes), t.settle(ctx, t.Protected)); err != nil {
+	// A restarted node rejects clients until it has caught up, which must not count against the next round.
+	if err := errors.Join(t.restartNodes(ctx, t.nodes), demo.WaitServed(ctx, t.Primary.Addrs()), t.settle(ctx, t.Protected)); err != nil {
 		return err
 	}
 	if r.action == "promote" {
