@@ -24,6 +24,8 @@ type keyring struct {
 	*core
 	// rejected is the Boottime at which a peer last rejected this node's secrets, or 0.
 	rejected atomic.Int64
+	// suspected is the Boottime of the first of the recent rejections.
+	suspected atomic.Int64
 	// secrets holds the newest secret, followed during a rotation by the previous one.
 	secrets atomic.Pointer[[]string]
 
@@ -157,6 +159,13 @@ func (k *keyring) noteRejection(err error) {
 		return
 	}
 	if !k.lockedOut() {
+		// A peer that stops during a handshake looks the same, so only a repeated rejection counts.
+		if first := k.suspected.Load(); first == 0 || k.now()-first > int64(contactFor) {
+			k.suspected.Store(k.now())
+			return
+		} else if k.now()-first < int64(time.Second) {
+			return
+		}
 		k.log.Error("another node rejects this node's cluster secret; "+SecretAdvice, "error", err)
 	}
 	k.rejected.Store(k.now())
