@@ -94,7 +94,7 @@ func (o *Ops) sites(context.Context, Caller, none) (Sites, error) {
 	for _, c := range warning.CopiesAt(obs, s.Sites.Primary) {
 		state := obs.Servers[c.Addr].State
 		switch {
-		case c.Addr == s.Groups[c.Group].Master:
+		case c.Addr == s.Groups[c.Group].Master, c.Addr == "" && warning.SlotsPerGroup(s)[c.Group] == 0:
 		case c.Addr == "" || c.Why != "" && (state == probe.StateDown || state == probe.StateUp):
 			all.Blocked = append(all.Blocked, fmt.Sprintf("group %d: %s", c.Group, c.Why))
 		default:
@@ -299,9 +299,13 @@ func checkSwap(obs warning.Observation, name string) error {
 func (o *Ops) takeOver(ctx context.Context, who Caller, obs warning.Observation, r sitePromotion) (SiteChange, error) {
 	s, name := obs.State, string(r.Name)
 	done := SiteChange{Site: name, Epoch: s.Epoch, Notes: lossOfTakeover(obs, name)}
-	if s.Sites.Primary == name && s.Nodes[obs.Status.LeaderID].Site == name { // an earlier promotion has moved the voters
-		if r.DryRun || len(done.Notes) == 0 {
+	// After an earlier promotion or codis recover, the site has the leader, and only the masters are missing.
+	if s.Nodes[obs.Status.LeaderID].Site == name && (s.Sites.Primary == name || len(s.NodesAt(s.Sites.Primary)) == 0) {
+		if s.Sites.Primary == name && len(done.Notes) == 0 {
 			done.addf("site %s is already the primary site", name)
+			return done, nil
+		}
+		if r.DryRun {
 			return done, nil
 		}
 		return done, o.propose(ctx, who, topology.SitePromote{Site: name, Force: true})

@@ -101,7 +101,7 @@ func chooseSuccessor(state *topology.State, site string, seen map[string]peerSta
 	case 2*voters > state.Voters():
 		return "", refuse(planned, "a majority of the voters is reachable, so they can elect a leader")
 	case 2*len(local) <= all:
-		return "", refuse("start the others, or use codis recover", "only %d of the %d nodes of site %s are reachable, and the others may have newer state", len(local), all, site)
+		return "", refuse("start the others; if they are lost, run codis recover on this node, and then repeat this command", "only %d of the %d nodes of site %s are reachable, and the others may have newer state", len(local), all, site)
 	}
 	return slices.MaxFunc(local, func(a, b string) int {
 		return cmp.Or(cmp.Compare(seen[a].LastTerm, seen[b].LastTerm), cmp.Compare(seen[a].LastIndex, seen[b].LastIndex))

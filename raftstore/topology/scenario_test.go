@@ -83,6 +83,8 @@ func (w *world) step(line string) string {
 		return w.held()
 	case "nodes":
 		return w.nodes()
+	case "sites":
+		return w.sites()
 	case "history":
 		return w.history()
 	case "settings":
@@ -199,6 +201,20 @@ func (w *world) held() string {
 		}
 	}
 	return strings.Join(held, " ")
+}
+
+func (w *world) sites() string {
+	out := fmt.Sprintf("primary=%s standby=%s forced=%d\n", w.state.Sites.Primary, w.state.Sites.Standby, w.state.Sites.Forced)
+	for _, site := range w.state.SiteNames() {
+		out += fmt.Sprint(site, " ", w.state.NodesAt(site))
+		for _, id := range slices.Sorted(maps.Keys(w.state.Groups)) {
+			for _, server := range w.state.Groups[id].At(site) {
+				out += " " + server.Addr
+			}
+		}
+		out += "\n"
+	}
+	return out
 }
 
 func (w *world) nodes() string {

@@ -109,6 +109,18 @@ func (l *Ledger) EndedAt(n int) time.Time {
 	return l.began.Add(l.writes[n].ended)
 }
 
+// KeyOf returns the key of write n.
+func (l *Ledger) KeyOf(n int) string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for key, c := range l.counters {
+		if c == l.writes[n].counter {
+			return key
+		}
+	}
+	return ""
+}
+
 // Acknowledged returns the send times of the acknowledged writes, by number.
 func (l *Ledger) Acknowledged() map[int]time.Time {
 	l.mu.Lock()

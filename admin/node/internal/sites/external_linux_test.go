@@ -1,0 +1,311 @@
+package sites_test
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"codis/admin"
+	"codis/admin/config"
+	"codis/admin/node"
+	"codis/admin/node/internal/nodetest"
+	"codis/router/resp"
+	"codis/router/resp/resptest"
+	"codis/testdata/lab"
+)
+
+// pair is a cluster of external servers. Each group has a master at site east and a replica at site west.
+type pair struct {
+	t                *testing.T
+	east             *nodetest.Process
+	west             []*nodetest.Process
+	masters, standby []*resptest.Server
+}
+
+func newPair(t *testing.T, groups, westNodes int, flags func() []string) *pair {
+	resptest.Needs(t, 6, 2)
+	start := func(id string, more ...string) *nodetest.Process {
+		if flags != nil {
+			more = append(more, flags()...)
+		}
+		p := nodetest.StartProcess(t, id, more...)
+		p.WaitReady(t)
+		return p
+	}
+	c := &pair{t: t, east: start("e1", "--site", "east")}
+	nodetest.RelaxTimeouts(t, c.east.Addr)
+	nodetest.Do(t, c.east.Addr, "CODIS.CONFIG", "SET", "lease", "6s") // a takeover waits for one lease
+	var members [][]string
+	for range groups {
+		c.masters, c.standby = append(c.masters, startServer(t)), append(c.standby, startServer(t))
+		members = append(members, []string{c.masters[len(c.masters)-1].Addr})
+	}
+	nodetest.Form(t, []string{c.east.Addr}, members...)
+	for i := range westNodes {
+		c.west = append(c.west, start(fmt.Sprint("w", i+1), "--site", "west", "--join", c.east.Addr))
+	}
+	nodetest.WantText(t, codis(t, 0, c.east.Addr, "site standby west"), "codis group attach 1 host:port --site west")
+	nodetest.AwaitWarning(t, c.east.Addr, "standby-incomplete", "group 1: it has no server at this site")
+	for i, s := range c.standby {
+		codis(t, 0, c.east.Addr, fmt.Sprintf("group attach %d %s --site west", i+1, s.Addr))
+	}
+	c.awaitConnected()
+	return c
+}
+
+func startServer(t *testing.T) *resptest.Server {
+	return resptest.StartRedis(t, "--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0")
+}
+
+func (c *pair) awaitConnected() {
+	c.t.Helper()
+	awaitSite(c.t, c.east.Addr, "west", "to be connected", connected)
+}
+
+// awaitReplicated waits until the standby has every write made so far.
+func (c *pair) awaitReplicated() {
+	c.t.Helper()
+	now := time.Now()
+	awaitSite(c.t, c.west[0].Addr, "west", "to catch up", func(s admin.Site) bool { return s.LagSeconds != nil && *s.LagSeconds+0.5 < time.Since(now).Seconds() })
+}
+
+func (c *pair) destroyEast() {
+	c.east.Kill()
+	for _, s := range c.masters {
+		s.Kill()
+	}
+}
+
+func counter(t *testing.T, s *resptest.Server, section, name string) int64 {
+	return resp.ParseInfo(s.Do(t, "INFO", section)).Int(name)
+}
+
+func TestStandbyIsNotUsedForFailoverOrDurability(t *testing.T) {
+	t.Parallel()
+	c := newPair(t, 1, 1, nil)
+	addr, local := c.east.Addr, startServer(t)
+	api := nodetest.NewAPIClient(t, &node.Node{Config: config.Config{HTTPAddr: c.east.HTTP}})
+	api.Expect(200, "POST /sites/west/standby", "")
+	api.Expect(200, "POST /sites/west/promote", `{"dry_run":true}`)
+	api.Expect(200, "GET /sites", "")
+	nodetest.WantError(t, addr, "not the primary site", "CODIS.GROUP", "PROMOTE", "1", c.standby[0].Addr)
+	nodetest.WantError(t, addr, "no node is at site north", "CODIS.GROUP", "ATTACH", "1", local.Addr, "SITE", "north")
+	nodetest.WantError(t, addr, "several sites", "CODIS.CONFIG", "SET", "on-quorum-loss", "serve")
+
+	codis(t, 0, addr, "group attach 1 "+local.Addr)
+	nodetest.Do(t, addr, "CODIS.CONFIG", "SET", "durability-replicas", "1")
+	nodetest.Retry(t, addr, "SET", "key", "1")
+	nodetest.WantError(t, addr, "needs 2 servers there", "CODIS.SITE", "PROMOTE", "west")
+	nodetest.Do(t, addr, "CODIS.CONFIG", "SET", "durability-timeout", "300ms")
+	local.Pause(t)
+	nodetest.WantError(t, addr, "NOREPLICAS", "SET", "key", "2")
+	local.Continue(t)
+
+	codis(t, 0, addr, fmt.Sprintf("group site 1 %s west", local.Addr))
+	api.Expect(200, fmt.Sprintf("PUT /groups/1/servers/%s/site", local.Addr), `{"site":"west"}`)
+	c.masters[0].Kill()
+	nodetest.AwaitWarning(t, addr, "server-down", c.masters[0].Addr)
+	nodetest.WaitText(t, addr, "CODIS.HISTORY", "automatic failover is blocked")
+	if master := read[[]admin.Group](t, addr, "CODIS.GROUPS")[0].Master; master != c.masters[0].Addr {
+		t.Errorf("got master %s, want no failover", master)
+	}
+}
+
+func TestStandbyNodeServesItsSite(t *testing.T) {
+	t.Parallel()
+	c := newPair(t, 1, 2, func() []string { return []string{"--sentinel-addr", nodetest.FreeAddr(t)} })
+	west := c.west[0]
+	nodetest.Do(t, west.Addr, "SET", "key", "forwarded")
+	c.masters[0].Want(t, "forwarded", "GET", "key")
+
+	// Make the copies differ, to see which one a node reads.
+	c.awaitReplicated()
+	c.standby[0].Do(t, "CONFIG", "SET", "replica-read-only", "no")
+	c.standby[0].Do(t, "SET", "key", "local")
+	for _, mode := range []string{"nearest", "replica"} {
+		nodetest.Do(t, west.Addr, "CODIS.CONFIG", "SET", "read-from", mode)
+		nodetest.WaitResult(t, west.Addr, "local", "GET", "key")
+		for range 20 {
+			nodetest.WantGet(t, c.east.Addr, "key", "forwarded")
+		}
+	}
+
+	port := func(addr string) string { return addr[strings.LastIndex(addr, ":")+1:] }
+	nodetest.WaitText(t, west.Flag("--sentinel-addr"), "SENTINEL SENTINELS main", port(c.west[1].Flag("--sentinel-addr")))
+	for p, nodes := range map[*nodetest.Process][]*nodetest.Process{c.east: {c.east}, west: c.west} {
+		sentinel := p.Flag("--sentinel-addr")
+		master := nodetest.Do(t, sentinel, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main").Array[1].Text()
+		others := nodetest.Do(t, sentinel, "SENTINEL", "SENTINELS", "main").Array
+		if !slices.ContainsFunc(nodes, func(n *nodetest.Process) bool { return port(n.Addr) == master }) || len(others) != len(nodes)-1 {
+			t.Errorf("node %s: got port %s and %d other Sentinels, want only nodes of its site", p.ID, master, len(others))
+		}
+	}
+}
+
+func TestFullSynchronizationsTakeTurns(t *testing.T) {
+	t.Parallel()
+	c := newPair(t, 3, 1, nil)
+	nodetest.FillKeys(t, c.east.Addr, 300)
+	c.awaitReplicated()
+	full := func() (n int64) {
+		for _, m := range c.masters {
+			n += counter(t, m, "stats", "sync_full")
+		}
+		return n
+	}
+	before := full()
+	for _, m := range c.masters {
+		m.Do(t, "CLIENT", "KILL", "TYPE", "replica")
+	}
+	c.awaitReplicated()
+	if got := full(); got != before {
+		t.Fatalf("a short outage caused %d full synchronizations", got-before)
+	}
+
+	nodetest.Do(t, c.east.Addr, "CODIS.CONFIG", "SET", "standby-max-lag", "3s")
+	for i, m := range c.masters {
+		m.Do(t, "CONFIG", "SET", "rdb-key-save-delay", "10000")
+		m.Do(t, "CONFIG", "SET", "repl-backlog-size", "16384")
+		c.standby[i].Pause(t)
+		m.Do(t, "CLIENT", "KILL", "TYPE", "replica")
+		m.Do(t, "PUBLISH", "overflow", strings.Repeat("x", 100_000))
+		m.Do(t, "PUBLISH", "overflow", strings.Repeat("x", 100_000))
+	}
+	nodetest.AwaitWarning(t, c.east.Addr, "standby-lag", "3 groups")
+	for _, p := range []*nodetest.Process{c.east, c.west[0]} {
+		_, metrics := nodetest.Get(t, "http://"+p.HTTP+"/metrics")
+		nodetest.WantText(t, metrics, `codis_standby_lag_seconds{group="3",site="west"} `)
+	}
+	for _, s := range c.standby {
+		s.Continue(t)
+	}
+	nodetest.WaitFor(t, "three full synchronizations", func() error {
+		// A save that is seen before and after another one has overlapped with it.
+		saving := func(m *resptest.Server) bool { return counter(t, m, "persistence", "rdb_bgsave_in_progress") == 1 }
+		for i, m := range c.masters {
+			if next := c.masters[(i+1)%3]; saving(m) && saving(next) && saving(m) {
+				t.Fatalf("%s and %s synchronize at the same time", m.Addr, next.Addr)
+			}
+		}
+		if full() < before+3 {
+			return errors.New("not yet")
+		}
+		return nil
+	})
+	c.awaitReplicated()
+}
+
+// A disaster strikes after a cutover whose copies have not reached the standby, although its table has.
+func TestTakeoverRevertsAnUnreplicatedCutover(t *testing.T) {
+	t.Parallel()
+	for name, command := range map[string][]string{"slots": {"CODIS.MIGRATE", "0", "511", "2"}, "rule": {"CODIS.COLOCATE", "ADD", "all", "PREFIX", "key:"}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newPair(t, 2, 1, nil)
+			west := c.west[0].Addr
+			nodetest.FillKeys(t, c.east.Addr, 500)
+			c.awaitReplicated()
+			for _, s := range c.standby {
+				s.Kill()
+			}
+			nodetest.Do(t, c.east.Addr, command...)
+			job := int64(read[[]admin.Job](t, c.east.Addr, "CODIS.JOBS")[0].ID)
+			nodetest.WaitJob(t, c.east.Addr, job, "to wait", func(j nodetest.JobStatus) bool { return strings.Contains(j.Reason, "does not have the keys") })
+			nodetest.WaitText(t, west, "CODIS.HISTORY", "moved: ")
+			nodetest.WantError(t, c.east.Addr, "cannot take over", "CODIS.SITE", "PROMOTE", "west")
+			c.destroyEast()
+			for _, s := range c.standby {
+				s.Restart(t)
+			}
+			awaitSite(t, west, "west", "to have its servers", func(s admin.Site) bool { return s.CanTakeOver })
+			codis(t, 0, west, "site promote west --force")
+			nodetest.WaitText(t, west, "CODIS.HISTORY", "undone, because the copies had not reached this site")
+			nodetest.WaitDone(t, west, job)
+			wantFilled(t, west, 500)
+			codis(t, 0, west, "fsck")
+		})
+	}
+}
+
+func TestTakeoverUsesTheNewestStateAndNeedsTheAdminRole(t *testing.T) {
+	t.Parallel()
+	c := newPair(t, 1, 3, nil)
+	nodetest.Do(t, c.east.Addr, "SET", "key", "kept")
+	c.awaitReplicated()
+	stale := c.west[2]
+	stale.Kill()
+	nodetest.Do(t, c.east.Addr, "CODIS.USER", "SET", "ops", "on", ">pw", "role:operate")
+	nodetest.Do(t, c.east.Addr, "CODIS.USER", "SET", "boss", "on", ">pw", "role:admin")
+	for _, p := range c.west[:2] {
+		nodetest.WaitText(t, p.Addr, "CODIS.HISTORY", "boss")
+	}
+	c.destroyEast()
+	ops := nodetest.Connect(t, resp.ClientOptions{Addr: c.west[0].Addr, User: "ops", Password: "pw"})
+	if _, err := ops.Do(t.Context(), "CODIS.SITE", "PROMOTE", "west", "FORCE"); err == nil || !strings.Contains(err.Error(), "NOPERM") {
+		t.Fatalf("got %v, want NOPERM", err)
+	}
+	boss := nodetest.Connect(t, resp.ClientOptions{Addr: c.west[0].Addr, User: "boss", Password: "pw"})
+	nodetest.MustDo(t, boss, "CODIS.SITE", "PROMOTE", "west", "FORCE", "DRYRUN")
+
+	c.west[0].Kill()
+	c.west[1].Kill()
+	stale.Start(t)
+	awaitSite(t, stale.Addr, "west", "to see its server", func(s admin.Site) bool { return s.CanTakeOver })
+	nodetest.WantText(t, codis(t, 1, stale.Addr, "site promote west --force"), "only 1 of the 3 nodes")
+
+	// Interrupt the takeover by killing every node as soon as the command has replied.
+	c.west[1].Start(t)
+	nodetest.WantText(t, nodetest.Flat(nodetest.Retry(t, stale.Addr, "CODIS.SITE", "PROMOTE", "west", "FORCE")), "which node w2 has")
+	nodetest.Must(t, lab.PowerOff(stale.Node, c.west[1].Node))
+	for _, p := range c.west {
+		p.Start(t)
+	}
+	awaitSite(t, stale.Addr, "west", "to be the primary site", func(s admin.Site) bool { return s.Role == "primary" && s.Voters == 3 && s.Masters == 1 })
+	codis(t, 0, stale.Addr, "site promote west --force")
+	nodetest.WaitText(t, stale.Addr, "CODIS.HISTORY", "boss")
+	nodetest.AwaitGet(t, c.west[0].Addr, "key", "kept")
+}
+
+func TestStandbyKeepsDataThatItsMasterHasLost(t *testing.T) {
+	t.Parallel()
+	c := newPair(t, 1, 1, nil)
+	addr := c.east.Addr
+	restore := nodetest.SnapshotFiles(t, c.masters[0])
+	c.awaitConnected()
+	nodetest.FillKeys(t, addr, 200)
+	c.awaitReplicated()
+	c.awaitReplicated() // a second heartbeat shows the leader that clients have written
+	c.masters[0].Kill()
+	restore()
+	c.masters[0].Restart(t)
+	w := nodetest.AwaitWarning(t, addr, "resync-blocked", "may have the data that its master")
+	nodetest.Do(t, addr, w.Remedy.Alternatives[0].Commands[0]...)
+	wantFilled(t, addr, 200)
+	nodetest.WaitFor(t, "the master to return to the primary site", func() error {
+		if master := read[[]admin.Group](t, addr, "CODIS.GROUPS")[0].Master; master != c.masters[0].Addr {
+			return errors.New(master)
+		}
+		return nil
+	})
+	wantFilled(t, addr, 200)
+}
+
+func TestPromotionAfterQuorumRecovery(t *testing.T) {
+	t.Parallel()
+	c := newPair(t, 1, 2, nil)
+	nodetest.Do(t, c.east.Addr, "SET", "key", "kept")
+	c.awaitReplicated()
+	c.destroyEast()
+	c.west[1].Kill()
+	last := c.west[0]
+	nodetest.WantText(t, codis(t, 1, last.Addr, "site promote west --force"), "run codis recover on this node")
+	last.Kill()
+	nodetest.WantExit(t, 0, "", "recover", "--dir", last.Dir, "--yes")
+	last.Start(t)
+	last.WaitReady(t)
+	codis(t, 0, last.Addr, "site promote west --force")
+	nodetest.AwaitGet(t, last.Addr, "key", "kept")
+}
