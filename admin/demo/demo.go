@@ -215,9 +215,8 @@ func (d *demo) guide(ctx context.Context) error {
 		fmt.Fprintf(&b, "  %s scale --groups %d --addr %s\n", d.Codis, len(groups)+1, first.Addr)
 	}
 	if d.Standby {
-		fmt.Fprintf(&b, "  %s sites --addr %s\n", d.Codis, last.Addr)
-		for _, site := range []string{standbySite, primarySite} {
-			fmt.Fprintf(&b, "  %s site promote %s --addr %s\n", d.Codis, site, first.Addr)
+		for _, command := range []string{"sites", "site promote " + standbySite, "server wait", "site promote " + primarySite} {
+			fmt.Fprintf(&b, "  %s %s --addr %s\n", d.Codis, command, first.Addr)
 		}
 	}
 	d.printf("%s", b.String())
