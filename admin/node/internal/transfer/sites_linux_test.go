@@ -2,6 +2,7 @@ package transfer_test
 
 import (
 	"encoding/json"
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -76,6 +77,12 @@ func TestBackupsWithSites(t *testing.T) {
 	run(west, 1, "needs the link to the primary site", "backup", t.TempDir())
 	run(east, 0, "", "fsck", "--repair", "--rescue")
 
+	// The keys of a switched batch are in two groups until the standby has them.
+	job := nodetest.Do(t, east.Addr, "CODIS.MIGRATE", "0", "9", "2").Int
+	nodetest.WaitText(t, east.Addr, fmt.Sprint("CODIS.JOB ", job), "SKIP-STANDBY")
+	run(east, 1, "site west does not have", "backup", t.TempDir())
+	run(east, 0, "", "job", fmt.Sprint(job), "skip-standby")
+	nodetest.WaitDone(t, east.Addr, job)
 	nodetest.WantExit(t, 0, "", "copy", east.Addr, resptest.StartRedis(t).Addr, "--switch-over", "--server-password", s.Password())
 
 	plain := nodetest.NewSite(t, 2)
