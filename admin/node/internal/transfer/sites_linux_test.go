@@ -21,15 +21,15 @@ func TestBackupsWithSites(t *testing.T) {
 	t.Parallel()
 	s, wan := nodetest.NewSite(t), link.New()
 	t.Cleanup(wan.Close)
-	add := func(site string) *nodetest.Process {
-		return s.AddWith(3, func(p *nodetest.Process) []string {
+	add := func(site string, capacity int) *nodetest.Process {
+		return s.AddWith(capacity, func(p *nodetest.Process) []string {
 			nodetest.Must(t, wan.AddNode(site, p.Node, 10))
 			return nil
 		})
 	}
-	east := add("east")
+	east := add("east", 3)
 	s.Relax()
-	west := add("west")
+	west, proxy := add("west", 3), add("east", 0)
 	run := func(at *nodetest.Process, code int, want string, args ...string) {
 		t.Helper()
 		nodetest.WantExit(t, code, want, append(args, "--addr", at.Addr)...)
@@ -99,11 +99,11 @@ func TestBackupsWithSites(t *testing.T) {
 	}
 
 	// The old site needs the secret to learn that it must stop serving.
-	s.PowerOff(east.ID)
+	s.PowerOff(east.ID, proxy.ID)
 	run(west, 0, "", "site", "promote", "west", "--force")
 	backUp(west)
 	nodetest.Do(t, west.Addr, "CODIS.SECRET", "ROTATE", "cluster")
-	nodetest.WaitText(t, west.Addr, "CODIS.JSON CODIS.SECRETS", "node n1 (unreachable)")
+	nodetest.WaitText(t, west.Addr, "CODIS.JSON CODIS.SECRETS", "node n1 (unreachable)", "node n3 (unreachable)")
 }
 
 func TestImportKeepsRemoteReplicaRemote(t *testing.T) {
