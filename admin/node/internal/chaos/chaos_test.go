@@ -52,3 +52,9 @@ func TestOutage(t *testing.T) { run(t, outage.External(), 4) }
 // TestManagedChaos runs three faults: the operator promotes a stale replica while the master is down, a machine returns with a new
 // address, and a node is killed. The forced promotion must discard writes into a kept copy. Each fault interrupts rotations.
 func TestManagedChaos(t *testing.T) { run(t, outage.Managed(), 11, "forced", "kept", "rotations") }
+
+// TestSitesChaos stalls the link during a rule change. During the next one, the primary site is cut off and keeps serving, the standby
+// takes over, and the old site returns. Clients must see no errors, so it does not run alongside other tests.
+func TestSitesChaos(t *testing.T) {
+	t.Run("cut off", func(t *testing.T) { run(t, outage.Sites(), 7, "rule", "full syncs", "takeover ms") })
+}
