@@ -113,7 +113,7 @@ func (t *twoSites) addStandby(ctx context.Context) error {
 	}
 	t.startClients(ctx, "before")
 	if t.plan.slow {
-		defer t.link.Delay(roundTrip) // afterwards, which saves ten seconds; the old site later synchronizes over the slow link
+		defer func() { t.link.Delay(roundTrip) }() // afterwards, which saves ten seconds; the old site later synchronizes over the slow link
 	}
 	if err := t.command(ctx, "CODIS.SITE STANDBY %s", t.Standby.Name); err != nil {
 		return err
