@@ -71,11 +71,12 @@ func TestBackupsWithSites(t *testing.T) {
 	backUp(east)
 	run(east, 0, "", "fsck")
 	run(east, 0, "", "node", "ok-to-stop", east.ID)
-	s.Direct(groups[0].Master, "MSET", "stray:1", "x", "stray:2", "x", "stray:3", "x", "stray:4", "x", "stray:5", "x", "stray:6", "x")
+	s.Direct(groups[0].Master, "SET", "orphan", "x") // its slot belongs to group 2
 	nodetest.AwaitWarning(t, west.Addr, "site-unreachable", "primary site east")
 	nodetest.WaitText(t, west.Addr, "CODIS.JSON CODIS.INFO LOCAL", `"lease_left_ms":0,`)
 	run(west, 1, "needs the link to the primary site", "backup", t.TempDir())
 	run(east, 0, "", "fsck", "--repair", "--rescue")
+	nodetest.WantGet(t, east.Addr, "orphan", "x")
 
 	// The keys of a switched batch are in two groups until the standby has them.
 	job := nodetest.Do(t, east.Addr, "CODIS.MIGRATE", "0", "9", "2").Int
