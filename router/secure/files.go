@@ -4,6 +4,7 @@ package secure
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -55,12 +56,24 @@ func (f Files) pair() (tls.Certificate, error) {
 }
 
 // CheckServer returns an error unless a client that trusts f.CA accepts f.Cert as a server's certificate, whatever its names.
-func (f Files) CheckServer() error {
+func (f Files) CheckServer() error { return f.verify("") }
+
+// Accepts returns an error unless c would accept the certificate in f from a server at addr.
+func (c Client) Accepts(f Files, addr string) error {
+	host, _, _ := net.SplitHostPort(addr)
+	f.CA, host = c.CA, cmp.Or(c.Name, host)
+	if err := f.verify(host); err != nil {
+		return c.explain(host, err)
+	}
+	return nil
+}
+
+func (f Files) verify(name string) error {
 	pair, err := f.pair()
 	if err != nil {
 		return err
 	}
-	options := x509.VerifyOptions{Intermediates: x509.NewCertPool()}
+	options := x509.VerifyOptions{DNSName: name, Intermediates: x509.NewCertPool()}
 	if options.Roots, err = f.readCA(); err != nil {
 		return err
 	}

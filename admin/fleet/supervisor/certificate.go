@@ -42,6 +42,13 @@ func (v *server) renewCertificate(ctx context.Context, s *topology.State, m topo
 	if (secure.Client{On: true, Files: v.cfg.TLS}).Check() != nil {
 		return
 	}
+	// A certificate that the nodes reject would make the server unusable as soon as they reconnect.
+	if nodes := Target(s, m).TLS; nodes.On {
+		if err := nodes.Accepts(v.cfg.TLS, m.Addr); err != nil {
+			v.fail(fmt.Errorf("%s, because the nodes would reject them, also after its next restart: %w", certificateRejected, err))
+			return
+		}
+	}
 	err := v.reloadTLS(ctx, s, t)
 	if refusal := (*resp.ServerError)(nil); errors.As(err, &refusal) && refusal.Code == "ERR" {
 		v.fail(fmt.Errorf("%s: %w; %s", certificateRejected, err, v.dir.logTail()))

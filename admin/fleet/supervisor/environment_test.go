@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"math"
@@ -95,7 +96,22 @@ func TestServerLoadsRenewedCertificate(t *testing.T) {
 	if f.check(t.Context()); connect() != nil || f.Error != "" {
 		t.Fatalf("with a mismatched key: %v, status %+v", connect(), f.Status)
 	}
-	if err := errors.Join(os.Rename(files.Cert, f.cfg.TLS.Cert), os.Rename(next.File, ca.File)); err != nil {
+	// It also keeps it while the nodes would reject the new one.
+	wantKept := func(why string) {
+		t.Helper()
+		f.check(t.Context())
+		if f.check(t.Context()); connect() != nil || !strings.Contains(f.Error, why) {
+			t.Fatalf("got %v and status %+v, want a connection and an error with %q", connect(), f.Status, why)
+		}
+	}
+	if err := os.Rename(files.Cert, f.cfg.TLS.Cert); err != nil {
+		t.Fatal(err)
+	}
+	wantKept("not signed by")
+	ca.Renew(t, f.cfg.TLS, func(c *x509.Certificate) { c.IPAddresses = nil })
+	wantKept("not for 127.0.0.1")
+	next.Renew(t, f.cfg.TLS, nil)
+	if err := os.Rename(next.File, ca.File); err != nil {
 		t.Fatal(err)
 	}
 	f.until("the certificate of the new CA", func() bool { return connect() == nil })

@@ -221,8 +221,7 @@ func (c *collector) deniedAdvice(g topology.Group, h probe.Health) string {
 	var explained *redis.Error
 	switch {
 	case node != "" && errors.Is(h.Err, secure.ErrCertificate):
-		return fmt.Sprintf("check the settings backend-tls-*; if the certificate has expired, renew the --tls-cert-file of node %s, "+
-			"then load it by running CONFIG SET tls-cert-file with that path on the server (redis-cli --tls --insecure)", node)
+		return fmt.Sprintf("check the settings backend-tls-*, or renew the --tls-cert-file of node %s, which its servers then reload", node)
 	case node != "" && (errors.Is(h.Err, secure.ErrPlain) || secure.Refused(h.Err)):
 		return "to enable TLS, first set backend-tls to optional, then run CODIS.SERVER RESTART"
 	case node != "" && errors.Is(h.Err, redis.ErrRefused):

@@ -2,7 +2,6 @@ package remedies_test
 
 import (
 	"context"
-	"crypto/x509"
 	"fmt"
 	"os"
 	"os/exec"
@@ -188,16 +187,13 @@ func TestManagedCertificateRemedy(t *testing.T) {
 			t.Fatalf("%q: %v: %s", args, err, out)
 		}
 	}
-	load := func(change func(*x509.Certificate)) {
-		ca.Renew(t, files, change)
-		redisCLI("CONFIG", "SET", "tls-cert-file", files.Cert)
-	}
-	load(securetest.Expired)
+	ca.Renew(t, files, securetest.Expired)
+	redisCLI("CONFIG", "SET", "tls-cert-file", files.Cert)
 	redisCLI("CLIENT", "KILL", "TYPE", "normal")
 	o.await("server-denied", func(found []admin.Warning) bool {
-		return len(found) == 1 && strings.Contains(found[0].Remedy.Advice, "CONFIG SET tls-cert-file") && !strings.Contains(found[0].Text, "password")
+		return len(found) == 1 && strings.Contains(found[0].Remedy.Advice, "renew the --tls-cert-file of node n2") && !strings.Contains(found[0].Text, "password")
 	})
-	load(nil)
+	ca.Renew(t, files, nil)
 	o.verify("server-denied")
 }
 
