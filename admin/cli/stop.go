@@ -21,15 +21,23 @@ func okToStopCommand() *ucli.Command {
 	}
 }
 
+// noticeTime is how long the check must pass, because the leader needs a probe to notice that another machine has just gone down.
+const noticeTime = 2 * time.Second
+
 func (s *session) okToStop(args []string) error {
 	if len(args) > 1 {
 		return usagef("expected at most one node ID")
 	}
-	led := time.Now()
+	led, risky := time.Now(), time.Now()
 	text, err := poll(s, "CODIS.SERVERS", func(f admin.Fleet) ([]string, bool, error) {
 		err := f.OKToStop(strings.Join(args, ""))
 		if !errors.Is(err, admin.ErrStopUnknown) {
 			led = time.Now()
+		}
+		if err != nil {
+			risky = time.Now()
+		} else if time.Since(risky) < noticeTime {
+			return nil, false, nil
 		}
 		if err == nil || !s.c.Bool("wait") || errors.Is(err, admin.ErrNoSuchNode) || time.Since(led) > s.c.Duration("timeout") {
 			return nil, true, err

@@ -72,7 +72,7 @@ spec:
             exec:
               command: [sh, -c, 'CODIS_PASSWORD=$(cat /secret/password) exec codis node ok-to-stop --timeout 3s']
             periodSeconds: 2
-            timeoutSeconds: 4
+            timeoutSeconds: 6
             failureThreshold: 1
           resources:
             requests: {cpu: 50m, memory: 64Mi}

@@ -59,7 +59,7 @@ func TestPodWithOnlyGoodCopyIsProtected(t *testing.T) {
 	}
 	master, replica := pods["master"], pods["replica"]
 
-	k.exec(replica, "codis server stop")
+	k.exec(replica, fmt.Sprintf("codis server stop && ! codis node ok-to-stop codis-%d", master)) // before any probe has noticed
 	reason := fmt.Sprintf("node codis-%d must stay up: group 1 needs its server", master)
 	k.awaitGuard(http.StatusServiceUnavailable, reason)
 	for node, want := range map[string]int{fmt.Sprint("codis-", replica): http.StatusOK, "typo": http.StatusNotFound} {
