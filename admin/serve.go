@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
@@ -243,6 +244,9 @@ func (o *Ops) forward(ctx context.Context, who Caller, timeout time.Duration, ar
 		// The change is committed; only this node is lagging.
 		o.log.Warn("a forwarded change is not yet applied locally", "epoch", epoch, "error", err)
 	}
+	if unknownCommand.Match(reply) { // this node has parsed the command
+		return nil, operation.Refuse(topology.CodeUpgrade, "finish the upgrade", "the leader runs an earlier version, which lacks this command")
+	}
 	if wantsJSON(args) {
 		if err := errorInJSONReply(reply); err != nil {
 			return nil, err
@@ -250,6 +254,9 @@ func (o *Ops) forward(ctx context.Context, who Caller, timeout time.Duration, ar
 	}
 	return reply, nil
 }
+
+// unknownCommand matches the plain and the JSON form of the error from Find.
+var unknownCommand = regexp.MustCompile(`^(-ERR |\*3\r\n\$3\r\nERR\r\n\$\d+\r\n)unknown (CODIS command|subcommand) `)
 
 // unwrap decodes the output of ServeForwarded.
 func unwrap(raw []byte) (epoch uint64, reply []byte, err error) {

@@ -140,7 +140,7 @@ func (jn *joiner) joinAt(ctx context.Context, addr string) error {
 		return jn.local.abandonJoin(err)
 	}
 	if errors.Is(err, peer.ErrRefused) {
-		return fmt.Errorf("%w; %s", err, SecretAdvice)
+		return fmt.Errorf("%w; %s; to join with a new token instead, delete that file", err, SecretAdvice)
 	}
 	if err != nil {
 		return err

@@ -151,7 +151,7 @@ func (k *keyring) follow() {
 }
 
 // SecretAdvice tells the operator how to give a node the current cluster secret.
-const SecretAdvice = "if the cluster secret was rotated without this node, copy the file named secret from another node's data directory to its own, and restart it"
+const SecretAdvice = "if the cluster secret was rotated without a node, copy the newest file named secret (it has the highest number) from another node's data directory to that node's, and restart it"
 
 // noteRejection records that a peer has rejected the handshake. It logs the remedy once per outage.
 func (k *keyring) noteRejection(err error) {

@@ -171,7 +171,7 @@ func (s *server) checkFits(ctx context.Context, c *resp.Client) error {
 	}
 	for db := range s.file.Keyspace {
 		if s.facts.Known && db >= s.facts.Databases {
-			return fmt.Errorf("it has keys in database %d, but server %s has only %d databases; restart the server with more", db, s.target.Addr, s.facts.Databases)
+			return fmt.Errorf("it has keys in database %d, but server %s has only %d databases; raise --databases, or restart an external server with more", db, s.target.Addr, s.facts.Databases)
 		}
 	}
 	if !s.staging && s.before.Evicts() && audit.MinMemory(s.file.Memory) > s.before.MaxMemory {

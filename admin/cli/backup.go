@@ -96,8 +96,12 @@ func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]
 		name  string
 		least int
 	}{{"groups", 1}, {"replicas", 0}, {"databases", 1}} {
-		if s.c.IsSet(flag.name) && (s.c.Int(flag.name) < flag.least || c.Groups != nil) {
-			return usagef("--%s must be at least %d, and cannot be combined with --group, which names external servers", flag.name, flag.least)
+		switch {
+		case !s.c.IsSet(flag.name):
+		case s.c.Int(flag.name) < flag.least:
+			return usagef("--%s must be at least %d", flag.name, flag.least)
+		case c.Groups != nil:
+			return usagef("--%s cannot be combined with --group, which names external servers", flag.name)
 		}
 	}
 	ctx, stop := Interruptible(s.c.Context)

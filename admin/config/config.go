@@ -372,6 +372,9 @@ func (c *Config) readSecrets() error {
 		if *f.secret = strings.TrimSpace(text); *f.secret == "" {
 			return invalid(f.flag+"-file", *f.file, "the file is empty")
 		}
+		if strings.Contains(*f.secret, "\n") && strings.HasSuffix(f.flag, "password") {
+			return invalid(f.flag+"-file", *f.file, "the file has more than one line")
+		}
 		*f.file = ""
 	}
 	return nil

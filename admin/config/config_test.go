@@ -100,6 +100,17 @@ func TestSecretIsNotInErrors(t *testing.T) {
 	}
 }
 
+func TestPasswordFileHasOneLine(t *testing.T) {
+	c := DefaultConfig()
+	c.AdminPasswordFile = filepath.Join(t.TempDir(), "password")
+	if err := os.WriteFile(c.AdminPasswordFile, []byte("old\nappended\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Complete(); err == nil || !strings.Contains(err.Error(), "more than one line") {
+		t.Errorf("got %v", err)
+	}
+}
+
 // TestSetLevel checks that a level change affects existing loggers, including derived ones.
 func TestSetLevel(t *testing.T) {
 	t.Parallel()

@@ -182,6 +182,7 @@ func show(t invocation, p *raftstore.Recovery, now time.Time) error {
 // consequences returns the warnings that the user must read before confirming.
 func consequences(p *raftstore.Recovery) string {
 	lines := []string{"Topology changes that only other nodes had are lost. Check codis slots, codis groups and codis fsck afterwards."}
+	lines = append(lines, "If a secret was rotated after that entry, its retired value becomes valid again: repeat codis secret rotate afterwards.")
 	if inProgress(p.Before) != "nothing" {
 		lines = append(lines, "Operations in progress resume from this node's state. If that is stale, keys may be on the wrong group: codis fsck finds them.")
 	}

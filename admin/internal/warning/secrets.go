@@ -40,7 +40,7 @@ func (c *collector) secrets() {
 			Cause:    fmt.Sprintf("the rotation of %s waits for %s", kind.Title(), strings.Join(waiting, ", ")),
 			Evidence: []string{"the old value may still be accepted"}, Remedy: Advise("it continues once that is resolved")}
 		if !r.Force {
-			p.Remedy = p.Remedy.Or("if an unreachable machine will stay down", Cmd("CODIS.SECRET", "ROTATE", string(kind), "FORCE"))
+			p.Remedy = p.Remedy.Or("if a machine will stay down, including its servers", Cmd("CODIS.SECRET", "ROTATE", string(kind), "FORCE"))
 		}
 		c.add(p)
 	}

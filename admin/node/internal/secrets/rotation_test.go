@@ -267,6 +267,10 @@ func TestRemovedMachineIsLockedOut(t *testing.T) {
 	nodetest.Must(t, os.Remove(secretFile(n2)))
 	n2.Start(t)
 	nodetest.WantText(t, nodetest.WaitExit(t, n2.Process), "predates a rotation")
+	_, token := nodetest.RunBinary(t, "node", "token", "--addr", n1.Addr)
+	n2.SetFlag("--token", strings.TrimSpace(token))
+	n2.Start(t)
+	n2.WaitReady(t)
 
 	// A node that joins with a token has no outdated configuration, even after further rotations.
 	n3 := withToken("n3")

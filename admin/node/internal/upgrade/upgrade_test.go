@@ -24,6 +24,18 @@ func TestJoinProtectedOlderVersion(t *testing.T) {
 	nodetest.StartProcess(t, "n3", "--join", old.Addr, "--password", "client").WaitReady(t)
 }
 
+func TestNewCommandsUnderAnOldLeader(t *testing.T) {
+	t.Parallel()
+	old := nodetest.StartProcessOf(t, format6.binary(t), "n1")
+	old.WaitReady(t)
+	current := nodetest.StartProcess(t, "n2", "--join", old.Addr)
+	current.WaitReady(t)
+	nodetest.MakeLeader(t, old.Addr, "n1")
+	nodetest.WantError(t, current.Addr, "finish the upgrade", "CODIS.SITE", "STANDBY", "none")
+	nodetest.WantExit(t, 1, "finish the upgrade", "secret", "rotate", "cluster", "--addr", current.Addr)
+	nodetest.WantText(t, nodetest.WaitExit(t, nodetest.StartProcess(t, "n3", "--join", old.Addr, "--site", "west").Process), "upgrade")
+}
+
 // release is a released version from which upgrades must work.
 type release struct {
 	commit string
