@@ -36,8 +36,13 @@ type batch struct {
 
 // move migrates one batch of slots. If anything fails before the switch, the slots stay on the source and their copies are deleted.
 func (r *run) move(ctx context.Context, t task) error {
-	s := r.c.store.State()
-	unfollowed, err := r.prepare(ctx, s, &t)
+	var s *topology.State
+	var unfollowed bool
+	err := r.untilPromoted(ctx, t, func(ctx context.Context) (err error) {
+		s = r.c.store.State()
+		unfollowed, err = r.prepare(ctx, s, &t)
+		return err
+	})
 	if err != nil {
 		r.recordAttempt(t, 0)
 		return err

@@ -124,7 +124,23 @@ func (r *run) do(ctx context.Context, t task) error {
 	case stepFinish:
 		return r.finish(ctx, t)
 	}
-	return r.cleanUp(ctx, t)
+	return r.untilPromoted(ctx, t, func(ctx context.Context) error { return r.cleanUp(ctx, t) })
+}
+
+// untilPromoted calls do, and interrupts it with tasks.ErrStale once one of the task's groups has a new master. The old one may be
+// unreachable, and would otherwise block the job for CallTimeout.
+func (r *run) untilPromoted(ctx context.Context, t task, do func(context.Context) error) error {
+	masters := func(s *topology.State) [2]uint64 {
+		return [2]uint64{s.Groups[t.from].Promoted, s.Groups[t.to].Promoted}
+	}
+	began := masters(r.c.store.State())
+	ctx, stop := r.while(ctx, func(s *topology.State) bool { return masters(s) == began })
+	defer stop()
+	err := do(ctx)
+	if err != nil && ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return err
 }
 
 // adjustBatchSize adapts the batch size between two groups to the result of the last batch.
