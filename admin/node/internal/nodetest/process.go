@@ -96,6 +96,13 @@ func (p *Process) WaitLog(tb testing.TB, texts ...string) {
 	})
 }
 
+// WaitLease waits until /readyz succeeds. Unlike WaitReady, it requires the cluster's table and a lease.
+func (p *Process) WaitLease(tb testing.TB) {
+	tb.Helper()
+	p.WaitReady(tb)
+	WaitFor(tb, "the lease of "+p.Name(), func() error { return p.Ready(tb) })
+}
+
 // WaitServes waits until the node accepts writes.
 func (p *Process) WaitServes(tb testing.TB) {
 	tb.Helper()

@@ -251,7 +251,7 @@ func TestRemovedMachineIsLockedOut(t *testing.T) {
 		p := nodetest.NewProcess(t, nodetest.Binary(t), id, "--join", n1.Addr, "--token", strings.TrimSpace(token))
 		p.DeleteFlag("--secret")
 		p.Start(t)
-		p.WaitReady(t)
+		p.WaitLease(t)
 		return p
 	}
 	n2 := withToken("n2")
@@ -270,7 +270,7 @@ func TestRemovedMachineIsLockedOut(t *testing.T) {
 	_, token := nodetest.RunBinary(t, "node", "token", "--addr", n1.Addr)
 	n2.SetFlag("--token", strings.TrimSpace(token))
 	n2.Start(t)
-	n2.WaitReady(t)
+	n2.WaitLease(t)
 
 	// A node that joins with a token has no outdated configuration, even after further rotations.
 	n3 := withToken("n3")

@@ -32,7 +32,7 @@ func newPair(t *testing.T, groups, westNodes int, flags func() []string) *pair {
 			more = append(more, flags()...)
 		}
 		p := nodetest.StartProcess(t, id, more...)
-		p.WaitReady(t)
+		p.WaitLease(t)
 		return p
 	}
 	c := &pair{t: t, east: start("e1", "--site", "east")}
@@ -305,7 +305,7 @@ func TestPromotionAfterQuorumRecovery(t *testing.T) {
 	last.Kill()
 	nodetest.WantExit(t, 0, "", "recover", "--dir", last.Dir, "--yes")
 	last.Start(t)
-	last.WaitReady(t)
+	last.WaitLease(t)
 	codis(t, 0, last.Addr, "site promote west --force")
 	nodetest.AwaitGet(t, last.Addr, "key", "kept")
 }

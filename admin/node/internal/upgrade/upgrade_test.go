@@ -29,7 +29,7 @@ func TestNewCommandsUnderAnOldLeader(t *testing.T) {
 	old := nodetest.StartProcessOf(t, format6.binary(t), "n1")
 	old.WaitReady(t)
 	current := nodetest.StartProcess(t, "n2", "--join", old.Addr)
-	current.WaitReady(t)
+	current.WaitLease(t)
 	nodetest.MakeLeader(t, old.Addr, "n1")
 	nodetest.WantError(t, current.Addr, "finish the upgrade", "CODIS.SITE", "STANDBY", "none")
 	nodetest.WantExit(t, 1, "finish the upgrade", "secret", "rotate", "cluster", "--addr", current.Addr)
