@@ -231,8 +231,15 @@ type sitePromotion struct {
 func (r sitePromotion) dry() bool        { return r.DryRun }
 func (r sitePromotion) leaderless() bool { return r.Force }
 
+// firstProbeTimeout is how long a promotion waits for the probes of a node that has just started.
+const firstProbeTimeout = 3 * time.Second
+
 func (o *Ops) sitePromote(ctx context.Context, who Caller, r sitePromotion) (SiteChange, error) {
 	obs, name := o.observeSites(), string(r.Name)
+	unprobed := func(c warning.SiteCopy) bool { return c.Addr != "" && obs.Servers[c.Addr].State == probe.StateUnknown }
+	for end := obs.Now.Add(firstProbeTimeout); obs.Now.Before(end) && slices.ContainsFunc(warning.CopiesAt(obs, name), unprobed); obs = o.observeSites() {
+		time.Sleep(50 * time.Millisecond) // Config.Health sends no notification
+	}
 	s, done := obs.State, SiteChange{Site: name, Epoch: obs.State.Epoch}
 	if len(s.NodesAt(name)) == 0 {
 		return done, operation.Refuse(topology.CodeNoNode, "CODIS.SITES lists the sites", "no node is at site %s", name)

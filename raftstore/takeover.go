@@ -135,7 +135,7 @@ func (s *Store) Reachable(ctx context.Context, site string) []string {
 	return slices.Sorted(maps.Keys(s.peers.statuses(ctx, s.state().NodesAt(site), nil)))
 }
 
-// StoredAt reports whether so many nodes of a site have stored the table of an epoch that every takeover will find it.
+// StoredAt reports whether at least half of a site's nodes have stored the table of an epoch, so that any takeover will find it.
 func (s *Store) StoredAt(ctx context.Context, site string, epoch uint64) bool {
 	ids := s.state().NodesAt(site)
 	enough := func(seen map[string]peerStatus) bool {

@@ -298,7 +298,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	n.startPresence()
 	n.onStop("readiness", func(ctx context.Context) error {
 		n.store.SetPresence(func() raftstore.Presence { return raftstore.Presence{} })
-		if !errors.Is(n.store.Err(), raftstore.ErrRestart) { // a node without a store serves nothing, so it should return at once
+		if !errors.Is(n.store.Err(), raftstore.ErrRestart) { // a node without a store serves nothing, so it should return immediately
 			r.Drain(ctx)
 		}
 		return nil

@@ -253,7 +253,6 @@ func TestTakeoverUsesTheNewestStateAndNeedsTheAdminRole(t *testing.T) {
 	c.west[0].Kill()
 	c.west[1].Kill()
 	stale.Start(t)
-	awaitSite(t, stale.Addr, "west", "to see its server", func(s admin.Site) bool { return s.CanTakeOver })
 	nodetest.WantText(t, codis(t, 1, stale.Addr, "site promote west --force"), "only 1 of the 3 nodes")
 
 	// Interrupt the takeover by killing every node as soon as the command has replied.
