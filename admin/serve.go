@@ -229,7 +229,12 @@ func (o *Ops) forward(ctx context.Context, who Caller, timeout time.Duration, ar
 	raw, err := o.cfg.Store.ForwardAdmin(ctx, who.Name, o.withUser(who, args))
 	switch {
 	case errors.Is(err, raftstore.ErrNoLeader):
-		return nil, operation.Refuse(CodeNoLeader, warning.LeaderHint(o.cfg.Store.Status()), "there is no leader, so the cluster cannot accept changes")
+		status, state := o.cfg.Store.Status(), o.cfg.Store.State()
+		hint := warning.LeaderHint(status)
+		if site := state.Sites.Standby; site != "" && state.Nodes[status.ID].Site == site {
+			hint = fmt.Sprintf("restore the link to site %s; if that site is lost, CODIS.SITE PROMOTE %s FORCE DRYRUN shows what a takeover would lose", state.Sites.Primary, site)
+		}
+		return nil, operation.Refuse(CodeNoLeader, hint, "there is no leader, so the cluster cannot accept changes")
 	case errors.Is(err, raftstore.ErrRemoved): // a removed node serves briefly before it stops
 		return nil, operation.Refuse(CodeNoLeader, "use another node", "%v, so it cannot accept changes", err)
 	case err != nil:

@@ -327,6 +327,13 @@ func (o *Ops) takeOver(ctx context.Context, who Caller, obs warning.Observation,
 	takeover, err := o.cfg.TakeOver(ctx, who.Name, r.DryRun)
 	done.Epoch = takeover.Epoch
 	done.addf("the slot table, users, rules and settings continue from epoch %d, which node %s has", takeover.Epoch, takeover.Node)
+	if s.Settings.Int("durability-replicas") > 0 {
+		until := "each group has enough replicas at this site"
+		if len(s.Fleet.Servers) > 0 && !s.Settings.Bool("server-automation") {
+			until += "; none is added while server-automation is no"
+		}
+		done.addf("warning: with durability-replicas, writes fail until %s", until)
+	}
 	done.addf("warning: if site %s is only cut off, it keeps serving until the link returns, and those writes are lost too: move its clients now", otherSite(s, name))
 	return done, err
 }
@@ -343,7 +350,7 @@ func lossOfTakeover(obs warning.Observation, name string) (lines List[string]) {
 	for _, c := range warning.CopiesAt(obs, name) {
 		switch g := obs.State.Groups[c.Group]; {
 		case g.Site() == name:
-		case c.Lag < 0:
+		case c.Lag < 0 || !obs.Servers[c.Addr].State.Alive():
 			lines = append(lines, fmt.Sprintf("group %d stays unavailable (%d slots): %s", c.Group, warning.SlotsPerGroup(obs.State)[c.Group], c.Why))
 		default:
 			lines = append(lines, strings.TrimSuffix(fmt.Sprintf("group %d loses any writes after %s (%v ago), and continues with the %d keys of %s; %s", c.Group,

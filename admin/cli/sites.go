@@ -52,7 +52,7 @@ func (s *session) changeSitesAndFollow(op *admin.Operation, args []string) error
 		err = s.printSites(last)
 	}
 	if blocked > 0 {
-		err = errors.Join(err, fmt.Errorf("%d groups have no master at site %s; codis info shows what to do", len(last.Blocked), change.Site))
+		err = errors.Join(err, fmt.Errorf("not every group has a master at site %s; codis info shows what to do", change.Site))
 	}
 	return err
 }

@@ -2,21 +2,37 @@ package fleet
 
 import (
 	"cmp"
+	"maps"
+	"slices"
 
+	"codis/admin/internal/operation"
 	"codis/raftstore/topology"
 )
 
-// away returns the sites, other than the primary, from which no node reports. That is usually a broken link, so their servers are
-// neither replaced nor waited for.
+// away returns the sites, other than the primary, that have nodes of which none reports. That is usually a broken link, so their
+// servers are neither replaced nor waited for.
 func (v View) away() map[string]bool {
 	away := map[string]bool{}
-	for _, site := range v.State.SiteNames() {
-		away[site] = site != v.State.Sites.Primary
+	if v.State.Sites.Primary == "" {
+		return away
+	}
+	for _, id := range slices.AppendSeq(v.Machines(), maps.Keys(v.State.Nodes)) {
+		if site := v.siteOfNode(id); !v.removed(id) && site != v.State.Sites.Primary {
+			away[site] = true
+		}
 	}
 	for id := range v.Reports {
 		delete(away, v.State.Nodes[id].Site)
 	}
 	return away
+}
+
+// standby returns the standby site, unless it has no nodes to run servers on.
+func (v View) standby() string {
+	if site := v.State.Sites.Standby; len(v.State.NodesAt(site)) > 0 {
+		return site
+	}
+	return ""
 }
 
 // siteOfNode also covers a node that is no longer a member, through its servers.
@@ -39,6 +55,9 @@ func WithSites(primary, standby string) Request {
 	return func(v View) (Change, error) {
 		v = v.with(v.State.Fleet.Layout)
 		v.State.Sites.Primary, v.State.Sites.Standby = primary, standby
+		if v.away()[standby] {
+			return Change{}, operation.Refuse(topology.CodeBusy, "start its nodes with --servers", "no reachable node of site %s can run servers", standby)
+		}
 		return v.simulate(changeTo(v.State.Fleet.Layout, ""))
 	}
 }

@@ -137,7 +137,7 @@ func (v View) cluster() plan.Cluster {
 	c := plan.Cluster{
 		Replicas: f.Replicas, Durability: int(v.State.Settings.Int("durability-replicas")), Rebalance: f.Task.Rebalance,
 		SpreadServers: f.Task.Running() && f.Task.Kind == topology.TaskScale, SpreadMasters: f.Spread || f.Task.Running(),
-		Primary: v.State.Sites.Primary, Standby: v.State.Sites.Standby, Away: v.away(),
+		Primary: v.State.Sites.Primary, Standby: v.standby(), Away: v.away(),
 	}
 	index := map[string]int{}
 	for _, id := range v.Machines() {

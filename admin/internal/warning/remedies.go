@@ -146,6 +146,8 @@ func (c *collector) startAdvice(addr string) string {
 	switch node := ManagerOf(c.State, addr); {
 	case node == "":
 		return "restart the server"
+	case c.State.Sites.IsFormer(node):
+		return fmt.Sprintf("start node %s, which then rejoins with its servers", node)
 	case c.State.Nodes[node].ID == "":
 		return fmt.Sprintf("its node %s is no longer a member; if its machine still has the data, run codis node reset --dir DIR --yes there, and start the node with --join", node)
 	case c.outages[Node(node)] != "":

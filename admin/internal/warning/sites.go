@@ -66,9 +66,10 @@ func (c *collector) sites() {
 	s, own := c.State, c.State.Nodes[c.Status.ID].Site
 	for _, site := range s.SiteNames() {
 		var former []string
+		voted := false
 		for _, n := range s.Sites.Former {
 			if n.Site == site {
-				former = append(former, n.ID)
+				former, voted = append(former, n.ID), voted || n.Voter
 			}
 		}
 		away := site != own && c.siteUnreachable(site)
@@ -80,11 +81,12 @@ func (c *collector) sites() {
 			p := Problem{Level: LevelDegraded, Code: "site-abandoned", Subject: Cluster(),
 				Cause:  fmt.Sprintf("nodes of site %s have not returned since a forced promotion (%s)", site, strings.Join(former, ", ")),
 				Remedy: Advise("start them or restore the link, and they rejoin; remove each one that is permanently lost with CODIS.NODE REMOVE id")}
-			if s.Sites.FormerMayServe() {
-				p.Evidence = []string{"if they are running, they still accept writes, which will be lost: keep clients away from them"}
+			if voted && s.Sites.FormerMayServe() {
+				p.Evidence = []string{"if they are running, they still accept writes, which will be lost: keep clients away from them",
+					"no server at that site replicates until most of them have rejoined or were removed"}
 			}
 			c.add(p)
-		case away && site == s.Sites.Primary && c.Status.LeaderID == "":
+		case away && site == s.Sites.Primary && own == s.Sites.Standby && c.Status.LeaderID == "":
 			c.add(Problem{Level: LevelDown, Code: "site-unreachable", Subject: Cluster(), Cause: fmt.Sprintf("the primary site %s is unreachable from site %s", site, own),
 				Remedy: Advise("restore the link; if that site is lost, CODIS.SITE PROMOTE %s FORCE DRYRUN shows what a takeover would lose", own)})
 		case away:
@@ -92,7 +94,7 @@ func (c *collector) sites() {
 				Remedy: Advise("restore the link or start its machines, and it catches up")})
 		}
 	}
-	if MeasuresLag(s, c.Status.ID, c.Status.LeaderID == c.Status.ID) && len(s.NodesAt(s.Sites.Standby)) > 0 {
+	if MeasuresLag(s, c.Status.ID, c.Status.LeaderID == c.Status.ID) && !s.Sites.FormerMayServe() {
 		c.standby(s.Sites.Standby)
 	}
 }
@@ -109,12 +111,12 @@ func (c *collector) standby(site string) {
 	}
 	if missing != nil {
 		c.add(Problem{Level: LevelDegraded, Code: "standby-incomplete", Subject: Cluster(), Evidence: missing[:min(len(missing), maxGroupsListed)],
-			Cause:  fmt.Sprintf("the standby site %s has no copy of %d groups", site, len(missing)),
+			Cause:  fmt.Sprintf("the standby site %s lacks a copy (groups: %d)", site, len(missing)),
 			Remedy: Advise("wait for the synchronization, which CODIS.SITES shows; attach a replica at that site to each external group")})
 	}
 	if lagging != nil {
 		c.add(Problem{Level: LevelDegraded, Code: "standby-lag", Subject: Cluster(), Evidence: lagging[:min(len(lagging), maxGroupsListed)],
-			Cause:  fmt.Sprintf("the standby site %s lags by more than %v (standby-max-lag) in %d groups", site, limit, len(lagging)),
+			Cause:  fmt.Sprintf("the standby site %s lags by more than %v (standby-max-lag; groups: %d)", site, limit, len(lagging)),
 			Remedy: Advise("check the link's bandwidth, and the clocks of both sites")})
 	}
 }

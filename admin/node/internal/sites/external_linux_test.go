@@ -174,7 +174,7 @@ func TestFullSynchronizationsTakeTurns(t *testing.T) {
 		m.Do(t, "PUBLISH", "overflow", strings.Repeat("x", 100_000))
 		m.Do(t, "PUBLISH", "overflow", strings.Repeat("x", 100_000))
 	}
-	nodetest.AwaitWarning(t, c.east.Addr, "standby-lag", "3 groups")
+	nodetest.AwaitWarning(t, c.east.Addr, "standby-lag", "groups: 3")
 	for _, p := range []*nodetest.Process{c.east, c.west[0]} {
 		_, metrics := nodetest.Get(t, "http://"+p.HTTP+"/metrics")
 		nodetest.WantText(t, metrics, `codis_standby_lag_seconds{group="3",site="west"} `)
@@ -242,17 +242,20 @@ func TestTakeoverUsesTheNewestStateAndNeedsTheAdminRole(t *testing.T) {
 	for _, p := range c.west[:2] {
 		nodetest.WaitText(t, p.Addr, "CODIS.HISTORY", "boss")
 	}
-	c.destroyEast()
 	ops := nodetest.Connect(t, resp.ClientOptions{Addr: c.west[0].Addr, User: "ops", Password: "pw"})
 	if _, err := ops.Do(t.Context(), "CODIS.SITE", "PROMOTE", "west", "FORCE"); err == nil || !strings.Contains(err.Error(), "NOPERM") {
 		t.Fatalf("got %v, want NOPERM", err)
 	}
 	boss := nodetest.Connect(t, resp.ClientOptions{Addr: c.west[0].Addr, User: "boss", Password: "pw"})
-	nodetest.MustDo(t, boss, "CODIS.SITE", "PROMOTE", "west", "FORCE", "DRYRUN")
+	if _, err := boss.Do(t.Context(), "CODIS.SITE", "PROMOTE", "west", "FORCE"); err == nil || !strings.Contains(err.Error(), "is reachable") {
+		t.Fatalf("got %v, want a refusal because of the leader", err)
+	}
 
+	c.destroyEast()
 	c.west[0].Kill()
 	c.west[1].Kill()
 	stale.Start(t)
+	stale.WaitReady(t)
 	nodetest.WantText(t, codis(t, 1, stale.Addr, "site promote west --force"), "only 1 of the 3 nodes")
 
 	// Interrupt the takeover by killing every node as soon as the command has replied.

@@ -169,3 +169,20 @@ func wantWritesBefore(t *testing.T, load *nodetest.Load, bound time.Time, addr s
 		t.Fatalf("%d old writes, %d lost: %.500s", old, lost, strings.TrimSpace(fmt.Sprint(err)))
 	}
 }
+
+func TestRemovedSiteLeavesNothingBehind(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	w.add("east", 1, true, nil)
+	w.add("west", 1, true, nil)
+	w.run("east", "scale --groups 1 --replicas 0")
+	w.Add(0, "--site", "north")
+	nodetest.WantText(t, codis(t, 1, w.addrs("east")[0], "site standby north"), "--servers")
+	w.run("east", "site standby west")
+	nodetest.FillKeys(t, w.addrs("east")[0], 10)
+	w.PowerOff(w.at["west"]...)
+	nodetest.AwaitWarning(t, w.addrs("east")[0], "site-unreachable", "site west")
+	w.run("east", "node remove --force "+w.at["west"][0])
+	w.Await("its server to be dropped", func(f admin.Fleet) bool { return f.Settled && len(nodetest.Attached(f.Machines...)) == 1 })
+	nodetest.AwaitWarning(t, w.addrs("east")[0], "standby-incomplete", "no server at this site")
+}
