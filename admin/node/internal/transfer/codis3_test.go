@@ -239,6 +239,11 @@ func TestFromCodis3RejectsIncompleteReplica(t *testing.T) {
 	one := resptest.StartOlder(t)
 	successor := one.StartReplica(t, "--rename-command", "SETNX", "") // simulates the missing SLOTSRESTORE-ASYNC
 	one.Do(t, "SETNX", "moved", "1")
+	resptest.WaitFor(t, "the replica to reject the command", func() bool {
+		want := resp.ParseInfo(one.Do(t, "INFO", "replication")).Int("master_repl_offset")
+		return resp.ParseInfo(successor.Do(t, "INFO", "replication")).Int("slave_repl_offset") >= want
+	})
+	successor.Do(t, "CONFIG", "RESETSTAT") // otherwise its error counter would reveal the loss first
 	c := nodetest.NewCluster(t, 1)
 	text := fmt.Sprintf(`{"slots":[{"id":0,"group_id":1,"action":{}}],"group":[{"id":1,"servers":[{"server":%q}],"promoting":{}}]}`, one.Addr)
 	_, err := nodetest.Try(t, c.Addr(0), "CODIS.IMPORT", text, "CUTOVER")
