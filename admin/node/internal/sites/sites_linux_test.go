@@ -105,18 +105,21 @@ func connected(s admin.Site) bool {
 // wantLayout waits until each group has a master and a replica at the primary site, and one replica at the other.
 func (w *world) wantLayout(primary, standby string) {
 	w.T.Helper()
+	want := slices.Sorted(slices.Values([]string{"master at " + primary, "replica at " + primary, "replica at " + standby}))
+	nodetest.WaitFor(w.T, "the layout", func() error { // a fleet is also settled while a site has yet to report
+		for _, g := range read[[]admin.Group](w.T, w.addrs(primary)[0], "CODIS.GROUPS") {
+			var got []string
+			for _, s := range g.Servers {
+				got = append(got, s.Role+" at "+s.Site)
+			}
+			if slices.Sort(got); !slices.Equal(got, want) {
+				return fmt.Errorf("group %d: got %q, want %q", g.ID, got, want)
+			}
+		}
+		return nil
+	})
 	w.Settled()
 	awaitSite(w.T, w.addrs(primary)[0], standby, "to be connected", connected)
-	for _, g := range read[[]admin.Group](w.T, w.addrs(primary)[0], "CODIS.GROUPS") {
-		var got []string
-		for _, s := range g.Servers {
-			got = append(got, s.Role+" at "+s.Site)
-		}
-		want := []string{"master at " + primary, "replica at " + primary, "replica at " + standby}
-		if slices.Sort(got); !slices.Equal(got, slices.Sorted(slices.Values(want))) {
-			w.T.Fatalf("group %d: got %q, want %q", g.ID, got, want)
-		}
-	}
 	for _, n := range read[[]admin.Node](w.T, w.addrs(primary)[0], "CODIS.NODES") {
 		if n.Voter != (n.Site == primary) {
 			w.T.Fatalf("node %s at site %s: got voter=%t", n.ID, n.Site, n.Voter)
