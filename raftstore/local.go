@@ -21,6 +21,7 @@ type localNode struct {
 	protection atomic.Pointer[topology.Protection]
 	joined     atomic.Bool // this node has been in the published table
 	removed    atomic.Bool
+	started    atomic.Bool // Raft is running
 	former     *formerNode // set by identify if the directory was reset and has not rejoined
 
 	mu       sync.Mutex
@@ -251,7 +252,11 @@ func (ln *localNode) newIdentity() *identity {
 
 func (ln *localNode) peerConfig() peer.Config {
 	return peer.Config{
-		Addr: ln.cfg.PeerAddr, Secret: []byte(ln.keys.current()[0]), TokenKey: ln.tokenKey, Superseded: func() { ln.supersede() },
+		Addr: ln.cfg.PeerAddr, Secret: []byte(ln.keys.current()[0]), TokenKey: ln.tokenKey, Superseded: func() {
+			if ln.started.Load() { // the port opens before Raft, and the recovered cluster calls again
+				ln.supersede()
+			}
+		},
 		Self:             peer.Identity{ID: ln.identity.NodeID, Incarnation: ln.identity.Incarnation},
 		HandshakeTimeout: ln.cfg.PeerTimeout, MaxPending: maxPending, Logger: ln.log,
 	}

@@ -98,6 +98,7 @@ func (s *Store) open(ctx context.Context) error {
 	if err := s.startRaft(hasLog); err != nil {
 		return err
 	}
+	s.local.started.Store(true)
 	s.startRPC()
 	saveTables := func() { s.saver.run(s.ctx) }
 	for _, loop := range []func(){s.watch, s.keys.follow, s.leadership.run, s.events.observe, s.discovery.announce, s.renewer.keepLease, s.renewer.sendAcks, saveTables} {
