@@ -130,11 +130,6 @@ func (pc *peerClient) statuses(ctx context.Context, ids []string, enough func(ma
 	return seen
 }
 
-// Reachable returns the IDs of a site's nodes that reply to a query.
-func (s *Store) Reachable(ctx context.Context, site string) []string {
-	return slices.Sorted(maps.Keys(s.peers.statuses(ctx, s.state().NodesAt(site), nil)))
-}
-
 // StoredAt reports whether at least half of a site's nodes have stored the table of an epoch, so that any takeover will find it.
 func (s *Store) StoredAt(ctx context.Context, site string, epoch uint64) bool {
 	ids := s.state().NodesAt(site)

@@ -39,15 +39,15 @@ func CopiesAt(obs Observation, site string) (list []SiteCopy) {
 // tableAge returns the age of the newest log at a site, as far as this node knows it.
 func tableAge(obs Observation, site string) time.Duration {
 	var newest int64
-	var silent time.Duration
+	var leaseAge time.Duration
 	for _, id := range obs.State.NodesAt(site) {
 		lease := obs.Status.Nodes[id]
-		if newest, silent = max(newest, lease.Appended), max(silent, lease.Age); id == obs.Status.ID {
+		if newest, leaseAge = max(newest, lease.Appended), max(leaseAge, lease.Age); id == obs.Status.ID {
 			newest = max(newest, obs.Status.Appended)
 		}
 	}
 	if newest == 0 {
-		return silent // this leader has not reached any of them
+		return leaseAge // this leader has not reached any of them
 	}
 	return obs.Now.Sub(time.UnixMilli(newest))
 }
