@@ -28,7 +28,10 @@ func (t *promoting) check(ctx context.Context) error {
 	}
 	if t.Kind == topology.PromotionSwitchover {
 		t.durations.done("check")
-		return t.catchUp(ctx)
+		if err := t.catchUp(ctx); err != nil {
+			return err
+		}
+		t.endStream(ctx)
 	}
 	return nil
 }
@@ -109,6 +112,26 @@ func (t *promoting) catchUp(ctx context.Context) error {
 		case <-poll.C:
 		case <-ctx.Done():
 			return fmt.Errorf("server %s is %d bytes behind and is not catching up: %w", t.To, master.Offset-now.Offset, context.Cause(ctx))
+		}
+	}
+}
+
+// endStream disconnects the replicas of an old master at another site, and waits until the candidate has noticed. A master without
+// replicas sends no PING. Across a slow link, one would often be sent before the old master is demoted, and every server that
+// received it would need a full synchronization. A failure risks only that. After an abort, keepGuard readmits the replicas.
+func (t *promoting) endStream(ctx context.Context) {
+	gd := t.run.guardOf(t.s, t.g)
+	if !t.g.Remote(t.To) || !gd.installed || gd.refused != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, t.run.c.cfg.StepTimeout/2)
+	defer cancel()
+	if t.run.withdraw(ctx, t.old, gd, []string{"CLIENT", "KILL", "TYPE", "replica"}) != nil {
+		return
+	}
+	for end := time.Now().Add(linkPoll); time.Now().Before(end); time.Sleep(2 * time.Millisecond) { // poll, because Redis sends no notification
+		if now, err := redis.Ask(ctx, t.candidate); err != nil || !now.LinkUp {
+			return
 		}
 	}
 }

@@ -214,8 +214,17 @@ func (r *reconciler) closeGuard(ctx context.Context, s *topology.State, g topolo
 		return err
 	}
 	defer c.Close()
-	if _, err := c.Do(ctx, "ACL", "SETUSER", guardUser, "resetpass"); err != nil {
-		return redis.Explain(g.Master, err)
+	return r.withdraw(ctx, c, gd)
+}
+
+// withdraw removes all of guardUser's passwords from a master, and then sends any other commands.
+func (r *reconciler) withdraw(ctx context.Context, master *resp.Client, gd guard, then ...[]string) error {
+	replies, err := master.Pipeline(ctx, append([][]string{{"ACL", "SETUSER", guardUser, "resetpass"}}, then...)...)
+	if err == nil {
+		err = replies[0].Err()
+	}
+	if err != nil {
+		return redis.Explain(master.Addr(), err)
 	}
 	gd.closed = true
 	r.putGuard(gd)

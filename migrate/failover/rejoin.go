@@ -267,14 +267,14 @@ func (r *reconciler) makeFollow(ctx context.Context, a action) error {
 		}
 		return held
 	}
-	if a.fork == nil && !before.awaitsLeader(s, g) {
-		r.noteOnce(ctx, a.addr, slog.LevelWarn, fmt.Sprintf("server %s reconfigured as a replica of %s: %s", a.addr, g.Master, a.reason))
-	}
 	if err := r.follow(ctx, s, a, v.copies[a.addr].runID); err != nil {
 		return err
 	}
 	r.c.log.Info("reconfigured a server as a replica", "group", g.ID, "server", a.addr, "master", g.Master, "reason", a.reason)
 	r.c.cfg.Watcher.Look(a.addr)
+	if a.fork == nil && !before.awaitsLeader(s, g) {
+		r.noteOnce(ctx, a.addr, slog.LevelWarn, fmt.Sprintf("server %s reconfigured as a replica of %s: %s", a.addr, g.Master, a.reason))
+	}
 	return nil
 }
 

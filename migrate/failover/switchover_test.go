@@ -2,7 +2,14 @@ package failover
 
 import (
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
+
+	"codis/migrate/probe"
+	"codis/raftstore/topology"
+	"codis/router/resp"
+	"codis/router/resp/resptest"
 )
 
 func TestFirstGuardRoundKeepsThePassword(t *testing.T) {
@@ -35,5 +42,58 @@ func TestHistoryHasTheReasonOfASwitchover(t *testing.T) {
 	_, err := c.control.Promote(t.Context(), Promote{Group: 1, Addr: c.others()[0].Addr, Reason: "a drain"})
 	if !strings.Contains(c.history(), "begins: a drain") {
 		t.Errorf("error %v, history:\n%s", err, c.history())
+	}
+}
+
+// frozenWatcher delivers no new probes once frozen is set.
+type frozenWatcher struct {
+	Watcher
+	frozen atomic.Pointer[map[string]probe.Health]
+}
+
+func (w *frozenWatcher) Snapshot() map[string]probe.Health {
+	if seen := w.frozen.Load(); seen != nil {
+		return *seen
+	}
+	return w.Watcher.Snapshot()
+}
+
+func TestReplicasAreRepointedBeforeTheNextProbe(t *testing.T) {
+	t.Parallel()
+	w := &frozenWatcher{}
+	c := newCluster(t, clusterSpec{replicas: 2, config: func(cfg *Config) { w.Watcher, cfg.Watcher = cfg.Watcher, w }})
+	c.caughtUp()
+	to, other := c.others()[0], c.others()[1]
+	w.frozen.Store(new(c.prober.Snapshot()))
+	c.mustPromote(Promote{Group: 1, Addr: to.Addr})
+	c.wait("the other replica", func(topology.Group) bool {
+		f := mustInspect(t, targetOf(other))
+		return f.LinkUp && f.MasterAddr == to.Addr
+	})
+}
+
+func TestSlowSwitchoverToAnotherSiteNeedsNoFullSynchronization(t *testing.T) {
+	t.Parallel()
+	needsACL(t)
+	c := newCluster(t, clusterSpec{replicas: 3, args: []string{"--repl-ping-replica-period", "1"}, config: func(cfg *Config) { cfg.Name = "w1" }})
+	c.prober.ReadHeartbeats(true)
+	c.write(1)
+	c.caughtUp()
+	c.Must(topology.NodeJoin{Node: topology.Node{ID: "w1", Incarnation: "1", Addr: "w1:1", PeerAddr: "w1:2", Site: "west"}})
+	for _, server := range c.group().Servers[2:] {
+		server.Site = "west"
+		c.Must(topology.ServerUpdate{Group: 1, Server: server})
+	}
+	resptest.WaitFor(t, "the guard", func() bool { return c.control.reconcilerOf(1).state().guard.installed })
+	c.memory.mu.Lock()
+	c.memory.confirm = func() error { time.Sleep(1200 * time.Millisecond); return nil } // delays every role change past the next PING
+	c.memory.mu.Unlock()
+	c.Must(topology.SitePromote{Site: "west"})
+	g := c.wait("the switchover", func(g topology.Group) bool { return g.Site() == "west" })
+	for _, s := range c.others() {
+		c.waitFollows(s.Addr)
+	}
+	if got := resp.ParseInfo(c.servers[g.Master].Do(t, "INFO", "stats")).Int("sync_full"); got != 0 {
+		t.Errorf("got %d full synchronizations, want none; history:\n%s", got, c.history())
 	}
 }
