@@ -231,13 +231,17 @@ type sitePromotion struct {
 func (r sitePromotion) dry() bool        { return r.DryRun }
 func (r sitePromotion) leaderless() bool { return r.Force }
 
-// firstProbeTimeout is how long a promotion waits for the probes of a node that has just started.
-const firstProbeTimeout = 3 * time.Second
+// settleTimeout is how long a promotion waits for the probes of a node that has just started, or for replicas that are reconnecting
+// after the previous promotion.
+const settleTimeout = 5 * time.Second
 
 func (o *Ops) sitePromote(ctx context.Context, who Caller, r sitePromotion) (SiteChange, error) {
 	obs, name := o.observeSites(), string(r.Name)
-	unprobed := func(c warning.SiteCopy) bool { return c.Addr != "" && obs.Servers[c.Addr].State == probe.StateUnknown }
-	for end := obs.Now.Add(firstProbeTimeout); obs.Now.Before(end) && slices.ContainsFunc(warning.CopiesAt(obs, name), unprobed); obs = o.observeSites() {
+	unsettled := func(c warning.SiteCopy) bool {
+		state := obs.Servers[c.Addr].State
+		return c.Addr != "" && (state == probe.StateUnknown || !r.Force && name == obs.State.Sites.Standby && state.Alive() && c.InSync == 0 && obs.State.Groups[c.Group].Site() != name)
+	}
+	for end := obs.Now.Add(settleTimeout); obs.Now.Before(end) && slices.ContainsFunc(warning.CopiesAt(obs, name), unsettled); obs = o.observeSites() {
 		time.Sleep(50 * time.Millisecond) // Config.Health sends no notification
 	}
 	s, done := obs.State, SiteChange{Site: name, Epoch: obs.State.Epoch}

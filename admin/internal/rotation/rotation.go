@@ -129,23 +129,45 @@ func checkEach(names []string, check func(name string) Obstacle) []Obstacle {
 }
 
 // checkNodes verifies that every member has stored the current step of the cluster secret's rotation. Nodes that are expected to
-// rejoin after a recovery, reset or forced promotion count as unreachable members. An old site that lacked the secret could never learn
-// that it must stop serving.
+// rejoin after a recovery, reset or forced promotion count as unreachable members.
 func (r *Rotator) checkNodes(ctx context.Context, s *topology.State) []Obstacle {
 	ids := slices.AppendSeq(slices.Clone(s.Fleet.Awaited), maps.Keys(s.Nodes))
 	for _, n := range s.Sites.Former {
 		ids = append(ids, n.ID)
 	}
 	slices.Sort(ids)
-	return checkEach(slices.Compact(ids), func(id string) Obstacle {
+	obstacles := checkEach(slices.Compact(ids), func(id string) Obstacle {
 		switch err := r.store.CheckSecret(ctx, id, s.Rotations.Cluster); {
 		case errors.Is(err, raftstore.ErrOldSecret):
 			return Obstacle{Subject: "node " + id, Reason: err.Error()}
 		case err != nil:
-			return Obstacle{Subject: "node " + id, Reason: "unreachable", Unreachable: true}
+			return unreachable(id)
 		}
 		return Obstacle{}
 	})
+	if site := independentSite(s, obstacles); site != "" && s.Rotations.Cluster.Force {
+		obstacles = append(obstacles, Obstacle{Subject: "site " + site,
+			Reason: "FORCE does not skip site " + site + ", because both sites could then keep serving; restore the link, or remove its nodes"})
+	}
+	return obstacles
+}
+
+func unreachable(node string) Obstacle {
+	return Obstacle{Subject: "node " + node, Reason: "unreachable", Unreachable: true}
+}
+
+// independentSite returns a site whose unreachable nodes could have a leader of their own, or "". If they missed the cluster secret,
+// neither site could tell the other to stop serving.
+func independentSite(s *topology.State, obstacles []Obstacle) string {
+	if s.Sites.FormerMayServe() {
+		return s.Sites.Former[slices.IndexFunc(s.Sites.Former, func(n topology.Node) bool { return n.Voter })].Site
+	}
+	standby := s.NodesAt(s.Sites.Standby)
+	missed := slices.DeleteFunc(slices.Clone(standby), func(id string) bool { return !slices.Contains(obstacles, unreachable(id)) })
+	if 2*len(missed) > len(standby) {
+		return s.Sites.Standby
+	}
+	return ""
 }
 
 // checkServers verifies the current step of the server password's rotation.

@@ -1,0 +1,79 @@
+package sites_test
+
+import (
+	"crypto/x509"
+	"net"
+	"slices"
+	"testing"
+	"time"
+
+	"codis/admin"
+	"codis/admin/node/internal/nodetest"
+	"codis/router/secure/securetest"
+	"codis/testdata/lab/ledger"
+	"codis/testdata/lab/link"
+)
+
+// TestMaintenanceAtTwoSites combines sites with TLS, restarts, drains and rotations.
+func TestMaintenanceAtTwoSites(t *testing.T) {
+	t.Parallel()
+	w, ca := newWorld(t), securetest.NewAuthority(t)
+	withTLS := func() []string {
+		files := ca.Issue(t, func(c *x509.Certificate) { c.IPAddresses = append(c.IPAddresses, net.ParseIP(link.Host)) })
+		return []string{"--tls-addr", nodetest.FreeAddr(t), "--tls-cert-file", files.Cert, "--tls-key-file", files.Key, "--tls-ca-cert-file", ca.File}
+	}
+	w.add("east", 2, true, withTLS)
+	w.add("west", 2, true, withTLS)
+	east, west := w.addrs("east"), w.addrs("west")
+	w.run("east", "config set backend-tls yes backend-tls-ca-cert-file "+ca.File)
+	w.run("east", "scale --groups 1 --replicas 1")
+	w.run("east", "site standby west")
+	load := nodetest.StartLoad(t, ledger.Load{Clients: 2, Interval: 10 * time.Millisecond, Command: nodetest.Increment(50)}, east[0], west[0])
+
+	before := nodetest.Attached(w.Settled().Machines...)
+	w.run("east", "server restart")
+	for _, v := range nodetest.Attached(w.Settled().Machines...) {
+		if slices.ContainsFunc(before, func(old admin.ManagedServer) bool { return *old.PID == *v.PID }) {
+			t.Errorf("server %s was not restarted", v.Addr)
+		}
+	}
+	drained := w.at["west"][0]
+	if len(nodetest.Attached(nodetest.MachineOf(w.Settled(), drained))) == 0 {
+		drained = w.at["west"][1]
+	}
+	w.run("east", "node drain --all "+drained)
+	w.wantLayout("east", "west")
+	if left := nodetest.Attached(nodetest.MachineOf(w.Settled(), drained)); len(left) > 0 {
+		t.Errorf("got %+v on the drained node", left)
+	}
+	w.run("east", "node undrain "+drained)
+	w.run("west", "secret rotate servers")
+
+	w.link.Delay(roundTrip)
+	w.run("east", "site promote west")
+	w.run("west", "site promote east") // before the old site's replicas have reconnected
+	w.wantLayout("east", "west")
+	load.AwaitWrites(20)
+	load.Stop()
+	load.WantNoFailures()
+	stopped := time.Now()
+	awaitSite(t, west[0], "west", "to catch up", func(s admin.Site) bool {
+		return s.LagSeconds != nil && *s.LagSeconds+0.5 < time.Since(stopped).Seconds()
+	})
+
+	// A forced rotation skips neither the standby nor the old site, so the two can still authenticate each other.
+	heal := w.link.Cut()
+	for _, promoted := range []bool{false, true} {
+		addr, skipped := east[0], "site west"
+		if promoted {
+			w.run("west", "site promote west --force")
+			addr, skipped = west[0], "site east"
+		}
+		nodetest.Retry(t, addr, "CODIS.SECRET", "ROTATE", "cluster", "FORCE")
+		nodetest.WaitText(t, addr, "CODIS.SECRETS", "FORCE does not skip "+skipped)
+	}
+	heal()
+	w.wantLayout("west", "east")
+	nodetest.WaitText(t, west[0], "CODIS.HISTORY", "rotation of the cluster secret done")
+	load.Verify(east[1])
+}
