@@ -56,6 +56,9 @@ func NewSiteOf(t *testing.T, binary string, capacities ...int) *Site {
 	return s
 }
 
+// UseCurrentBinary makes the nodes that are added from now on run the current version.
+func (s *Site) UseCurrentBinary() { s.binary = Binary(s.T) }
+
 // Relax sets timeouts that tolerate a loaded machine. NewSite calls it if it has started a node.
 func (s *Site) Relax() {
 	Do(s.T, s.Nodes["n1"].Addr, "CODIS.CONFIG", "SET", "hold-deadline", "30s", "durability-timeout", "30s", "backend-timeout", "40s",

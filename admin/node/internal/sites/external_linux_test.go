@@ -116,7 +116,9 @@ func TestStandbyIsNotUsedForFailoverOrDurability(t *testing.T) {
 
 func TestStandbyNodeServesItsSite(t *testing.T) {
 	t.Parallel()
-	c := newPair(t, 1, 2, func() []string { return []string{"--sentinel-addr", nodetest.FreeAddr(t)} })
+	c := newPair(t, 1, 2, func() []string {
+		return []string{"--sentinel-addr", nodetest.FreeAddr(t), "--cluster-addr", nodetest.FreeAddr(t)}
+	})
 	west := c.west[0]
 	nodetest.Do(t, west.Addr, "SET", "key", "forwarded")
 	c.masters[0].Want(t, "forwarded", "GET", "key")
@@ -141,6 +143,12 @@ func TestStandbyNodeServesItsSite(t *testing.T) {
 		others := nodetest.Do(t, sentinel, "SENTINEL", "SENTINELS", "main").Array
 		if !slices.ContainsFunc(nodes, func(n *nodetest.Process) bool { return port(n.Addr) == master }) || len(others) != len(nodes)-1 {
 			t.Errorf("node %s: got port %s and %d other Sentinels, want only nodes of its site", p.ID, master, len(others))
+		}
+		members := nodetest.Do(t, p.Flag("--cluster-addr"), "CLUSTER", "NODES").Text()
+		for _, n := range append(c.west, c.east) {
+			if got, want := strings.Contains(members, n.Flag("--cluster-addr")+"@"), slices.Contains(nodes, n); got != want {
+				t.Errorf("node %s: got %s listed=%t, want only nodes of its site:\n%s", p.ID, n.ID, got, members)
+			}
 		}
 	}
 }

@@ -151,7 +151,7 @@ func testUpgradeOfReleasedData(t *testing.T, r *release) {
 }
 
 // TestManagedUpgrade upgrades a managed cluster without restarting its servers. Their directories then survive a power cut,
-// after which one machine has a new address.
+// after which one machine has a new address. Finally the cluster moves to a second site.
 func TestManagedUpgrade(t *testing.T) {
 	t.Parallel()
 	s := nodetest.NewSiteOf(t, format6.binary(t), 2, 2, 2)
@@ -170,6 +170,15 @@ func TestManagedUpgrade(t *testing.T) {
 		p.Start(t)
 	}
 	s.VerifyIntact(before)
+
+	s.UseCurrentBinary()
+	west := s.Add(2, "--site", "west")
+	s.Run("scale --groups 2 --replicas 0")
+	s.Run("site standby west")
+	s.Run("site promote west")
+	if f := s.VerifyIntact(s.Settled()); nodetest.MasterNode(f, "n1", "n2", "n3", west.ID) != west.ID {
+		t.Errorf("got %+v, want all masters on %s", f, west.ID)
+	}
 }
 
 // waitReleasedData waits until a node has a lease, and returns its groups, slots, settings, rules, jobs and users as text.
