@@ -22,6 +22,8 @@ type Cluster struct {
 	// Primary and Standby name sites, and are empty if there is none. No step is planned for the unreachable sites in Away.
 	Primary, Standby string
 	Away             map[string]bool
+	// remote is set for the part of a cluster that is not at the primary site, which neither moves slots nor deletes groups.
+	remote bool
 }
 
 // Machine is a node that can run servers.

@@ -230,7 +230,7 @@ func (p *planner) shrink(g *Group, surplus int) {
 // slots distributes the slots once the new groups are complete, and then deletes the emptied groups. Deleting them may free
 // capacity that the remaining groups need.
 func (p *planner) slots() {
-	if slices.ContainsFunc(p.Groups, func(g Group) bool { return g.Empty && !g.Remove && slices.Contains(p.NoRoom, g.ID) }) {
+	if p.remote || slices.ContainsFunc(p.Groups, func(g Group) bool { return g.Empty && !g.Remove && slices.Contains(p.NoRoom, g.ID) }) {
 		return
 	}
 	if p.Rebalance {

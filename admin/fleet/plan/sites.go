@@ -33,7 +33,7 @@ func (c Cluster) at(site string) Cluster {
 		return c
 	}
 	part := c
-	part.Machines, part.Groups = slices.Clone(c.Machines), nil
+	part.Machines, part.Groups, part.remote = slices.Clone(c.Machines), nil, site != c.Primary
 	for i, m := range c.Machines {
 		if m.Site != site {
 			part.Machines[i] = Machine{ID: m.ID}
@@ -52,9 +52,6 @@ func (c Cluster) at(site string) Cluster {
 			g.copies = 1
 		}
 		part.Groups = append(part.Groups, g)
-	}
-	if site != c.Primary {
-		part.External, part.Rebalance = nil, false
 	}
 	return part
 }

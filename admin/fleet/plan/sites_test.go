@@ -123,3 +123,15 @@ func TestShortageNamesTheSite(t *testing.T) {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
+
+func TestGroupIsDeletedOnceAfterItsSlotsHaveMoved(t *testing.T) {
+	c := twoSites(t, 3, 0)
+	c.scaleAtPrimary(2)
+	if steps := Next(c).Steps; len(steps) != 1 || steps[0].Action != Rebalance {
+		t.Errorf("got %+v, want only the rebalance", steps)
+	}
+	c.Rebalance = false
+	if steps := Next(c).Steps; len(steps) != 1 || steps[0].Action != DeleteGroup {
+		t.Errorf("got %+v, want one deletion", steps)
+	}
+}
