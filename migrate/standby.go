@@ -3,6 +3,7 @@ package migrate
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"codis/migrate/internal/catchup"
@@ -60,7 +61,7 @@ func (r *run) awaitStandby(ctx context.Context, t task, epoch uint64) error {
 }
 
 // replicatedTo reports whether a server at a site has reached goal, a position of the group's master. It samples the master if goal
-// is not from its current process.
+// is not from its current process and replication ID, which changes when its first replica connects.
 func replicatedTo(ctx context.Context, s *topology.State, group int, site string, goal *redis.Facts) bool {
 	g := s.Groups[group]
 	ask := func(addr string) (redis.Facts, error) {
