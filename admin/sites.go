@@ -134,6 +134,8 @@ func siteOf(obs warning.Observation, name string) Site {
 		return site
 	case s.Sites.Standby:
 		site.Role = "standby"
+	default:
+		site.Why = append(site.Why, notStandby)
 	}
 	if site.Nodes == 0 {
 		site.Why = append(site.Why, "it has no nodes")
@@ -155,6 +157,8 @@ func siteOf(obs warning.Observation, name string) Site {
 	site.CanTakeOver = len(site.Why) == 0
 	return site
 }
+
+const notStandby = "it is not the standby site, so migrations do not wait for it"
 
 // roundLag rounds up, because the lag is a bound on the loss.
 func roundLag(lag time.Duration) time.Duration {
@@ -310,11 +314,18 @@ func checkSwap(obs warning.Observation, name string) error {
 func (o *Ops) takeOver(ctx context.Context, who Caller, obs warning.Observation, r sitePromotion) (SiteChange, error) {
 	s, name := obs.State, string(r.Name)
 	done := SiteChange{Site: name, Epoch: s.Epoch, Notes: lossOfTakeover(obs, name)}
+	if name != s.Sites.Primary && name != s.Sites.Standby {
+		done.addf("warning: %s, and the keys of a recent one may be lost regardless of their age", notStandby)
+	}
+	const moveClients = "warning: if site %s is only cut off, it keeps serving until the link returns, and those writes are lost too: move its clients now"
 	// After an earlier promotion or codis recover, the site has the leader, and only the masters are missing.
 	if s.Nodes[obs.Status.LeaderID].Site == name && (s.Sites.Primary == name || len(s.NodesAt(s.Sites.Primary)) == 0) {
 		if s.Sites.Primary == name && len(done.Notes) == 0 {
 			done.addf("site %s is already the primary site", name)
 			return done, nil
+		}
+		if site := s.Sites.FormerServing(); site != "" {
+			done.addf(moveClients, site)
 		}
 		if r.DryRun {
 			return done, nil
@@ -338,7 +349,7 @@ func (o *Ops) takeOver(ctx context.Context, who Caller, obs warning.Observation,
 		}
 		done.addf("warning: with durability-replicas, writes fail until %s", until)
 	}
-	done.addf("warning: if site %s is only cut off, it keeps serving until the link returns, and those writes are lost too: move its clients now", otherSite(s, name))
+	done.addf(moveClients, otherSite(s, name))
 	return done, err
 }
 
@@ -354,6 +365,8 @@ func lossOfTakeover(obs warning.Observation, name string) (lines List[string]) {
 	for _, c := range warning.CopiesAt(obs, name) {
 		switch g := obs.State.Groups[c.Group]; {
 		case g.Site() == name:
+		case c.Lag < 0 && obs.State.Unconfirmed(c.Group) != nil && (c.Addr == "" || obs.Servers[c.Addr].State.Alive()):
+			lines = append(lines, fmt.Sprintf("group %d has no data here (%s): the slots that have just moved to it return to their source and lose any later writes, and any others stay unavailable", c.Group, c.Why))
 		case c.Lag < 0 || !obs.Servers[c.Addr].State.Alive():
 			lines = append(lines, fmt.Sprintf("group %d stays unavailable (%d slots): %s", c.Group, warning.SlotsPerGroup(obs.State)[c.Group], c.Why))
 		default:

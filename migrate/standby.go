@@ -40,7 +40,7 @@ func (r *run) awaitStandby(ctx context.Context, t task, epoch uint64) error {
 			if skip || r.c.cfg.StoredAt(ctx, site, b.Confirmed) {
 				return nil
 			}
-		case s.Groups[t.to].Site() != s.Sites.Primary && s.Groups[t.to].Promoted < s.Sites.Forced && !j.SkipStandby:
+		case s.Abandons(s.Groups[t.to]) && !j.SkipStandby:
 			site, missing = s.Sites.Primary, fmt.Sprint("a master for group ", t.to) // its promotion decides whether the switch stands
 		case skip || replicatedTo(ctx, s, t.to, site, &goal):
 			if _, err := r.c.propose(ctx, topology.SlotsConfirm{Job: t.job, Epoch: epoch}); err != nil {
@@ -72,7 +72,9 @@ func replicatedTo(ctx context.Context, s *topology.State, group int, site string
 		defer c.Close()
 		return redis.Ask(ctx, c)
 	}
-	if goal.RunID == "" || goal.RunID != runIDOf(s, group, g.Master) {
+	if !slices.ContainsFunc(g.Servers, func(v topology.Server) bool {
+		return v.Addr == g.Master && goal.RunID != "" && v.RunID == goal.RunID && v.ReplID == goal.ReplID
+	}) {
 		master, err := ask(g.Master)
 		if err != nil || master.Role != redis.RoleMaster || master.RunID != runIDOf(s, group, g.Master) {
 			return false

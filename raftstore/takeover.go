@@ -162,7 +162,9 @@ func (ln *localNode) serveTakeover(_ context.Context, _ redcon.Conn, args [][]by
 	}
 	var err error
 	if string(args[0]) == ln.self.ID {
-		err = ln.changeIdentity(func(id *identity) { id.Takeover = cmp.Or(string(args[1]), "node "+ln.self.ID) })
+		err = ln.changeIdentity(func(id *identity) { // choose the ID now: if this node fails, a repeated command must supersede it
+			id.Takeover, id.Recovering = cmp.Or(string(args[1]), "node "+ln.self.ID), cmp.Or(id.Recovering, peer.GenerationAt(id.ClusterID, time.Now()))
+		})
 	} else {
 		err = ln.setPhase(phaseSuperseded)
 	}

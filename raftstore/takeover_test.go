@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"testing"
+	"time"
 
 	"codis/raftstore/peer"
 	"codis/router/resp/resptest"
@@ -46,5 +47,34 @@ func TestFormerNodeIsCalledWhileItStarts(t *testing.T) {
 	_ = call()
 	if old.waitFailed(); !errors.Is(old.Err(), ErrRestart) {
 		t.Errorf("got %v, want a restart", old.Err())
+	}
+}
+
+// A node stores the order to take over and fails. The repeated command chooses another node.
+func TestRepeatedTakeoverSupersedesAnInterruptedOne(t *testing.T) {
+	t.Parallel()
+	old := newNode(t, "old").open()
+	var west []*node
+	for _, id := range []string{"w1", "w2"} {
+		n := newNode(t, id, old)
+		n.cfg.Site = "west"
+		west = append(west, n.open())
+	}
+	resptest.WaitFor(t, "the joins", func() bool { return len(old.State().Nodes) == 3 })
+	sameTables(t, old, west[0], west[1])
+	old.kill()
+	for _, n := range west {
+		second := time.Now().Unix()
+		resptest.WaitFor(t, "the next second", func() bool { return time.Now().Unix() > second })
+		if _, err := n.local.serveTakeover(t.Context(), nil, [][]byte{[]byte(n.cfg.ID), []byte("test")}); err != nil {
+			t.Fatal(err)
+		}
+		n.kill()
+		n.cfg.Join = nil
+	}
+	west[1].open()
+	west[0].open().waitFailed()
+	if first, second := west[0].Err(), west[1].Err(); !errors.Is(first, ErrRestart) || second != nil {
+		t.Errorf("got %v and %v, want only the first node to restart", first, second)
 	}
 }

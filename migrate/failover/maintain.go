@@ -94,13 +94,13 @@ func (d *decision) checkSettings() {
 
 // maintainReplica plans the steps for a server that should be a replica.
 func (d *decision) maintainReplica(h probe.Health) {
-	fork := forkOf(d.g, h.Addr)
+	fork, site := forkOf(d.g, h.Addr), d.g.Servers[indexOf(d.g, h.Addr)].Site
 	switch {
 	case h.RunID == d.master.RunID:
 		d.raise(Alarm{Code: "server-twice", Server: h.Addr, Text: fmt.Sprintf("%s and its master %s are the same server", h.Addr, d.g.Master)}.
 			WithChoice("", forceCommand("DETACH", d.g.ID, h.Addr)))
 	case d.awaitsBound(fork, h):
-	case d.s.Sites.FormerMayServe() && d.g.Servers[indexOf(d.g, h.Addr)].Site != d.s.Sites.Primary: // the old site's nodes may still use it
+	case site != d.s.Nodes[d.o.leader].Site && site == d.s.Sites.FormerServing(): // the old site's nodes may still use it
 	case h.Role == redis.RoleMaster:
 		d.follow(h.Addr, fork, "it reports the master role")
 	case h.MasterAddr == nowhere:

@@ -37,6 +37,9 @@ func CopyAt(s *topology.State, g topology.Group, site string, seen map[string]pr
 		h, c := seen[server.Addr], SiteCopy{Addr: server.Addr, Lag: -1}
 		if topology.NormalizeLabel(h.Heartbeat.Origin) == s.Label(g.ID) && !h.Heartbeat.At.IsZero() {
 			c.Lag = max(0, now.Sub(h.Heartbeat.At))
+			if site != s.Sites.Primary && h.Heartbeat.Epoch < min(s.Sites.Forced, g.Promoted) { // the old site's leader kept writing heartbeats
+				c.Lag = max(c.Lag, now.Sub(time.UnixMilli(s.Sites.ForcedAt)))
+			}
 		}
 		switch {
 		case h.State != probe.StateUp && h.State != probe.StateSyncing:
@@ -56,14 +59,15 @@ func CopyAt(s *topology.State, g topology.Group, site string, seen map[string]pr
 	return best
 }
 
-// abandoned reports whether a forced promotion has left the group's master behind, and a server at the new primary site can replace it.
+// abandoned reports whether a forced promotion has left the group's master behind, and the new primary site can continue without it:
+// a server there has the data, the group needs none, or slots can return to their source.
 func (d *decision) abandoned() bool {
-	sites := d.s.Sites
-	if d.g.Site() == sites.Primary || d.g.Promoted >= sites.Forced {
+	if !d.s.Abandons(d.g) {
 		return false
 	}
-	c := CopyAt(d.s, d.g, sites.Primary, d.o.seen, d.o.now)
-	return d.o.seen[c.Addr].State.Alive() && (c.Lag >= 0 || !slices.Contains(d.o.masters, d.g.Master))
+	c := CopyAt(d.s, d.g, d.s.Sites.Primary, d.o.seen, d.o.now)
+	revertible := d.master.State != probe.StateUp && d.s.Unconfirmed(d.g.ID) != nil
+	return d.o.seen[c.Addr].State.Alive() && (c.Lag >= 0 || !slices.Contains(d.o.masters, d.g.Master) || revertible)
 }
 
 // handOver plans a switchover to the primary site, once that site has the leader and enough replicas to accept writes.
@@ -72,9 +76,16 @@ func (d *decision) handOver() {
 	if d.g.Site() == site || d.s.Nodes[d.o.leader].Site != site {
 		return
 	}
-	if c := CopyAt(d.s, d.g, site, d.o.seen, d.o.now); c.InSync > d.s.Settings.Int("durability-replicas") {
+	switch c := CopyAt(d.s, d.g, site, d.o.seen, d.o.now); {
+	case d.s.Abandons(d.g) && (c.Addr == "" || d.o.seen[c.Addr].State != probe.StateUnknown):
+		d.add(action{step: stepAdopt})
+	case c.InSync > d.s.Settings.Int("durability-replicas"):
 		d.promote(action{step: stepHandOver, addr: c.Addr, reason: fmt.Sprintf("site %s is the primary site", site)})
 	}
+}
+
+func (r *reconciler) adoptMaster(ctx context.Context, _ action) error {
+	return r.commit(ctx, topology.MasterAdopt{Group: r.group})
 }
 
 // switchOver starts a switchover and executes it.
@@ -99,7 +110,7 @@ func (r *reconciler) switchOver(ctx context.Context, a action) error {
 func (r *reconciler) takeOverGroup(ctx context.Context, a action) error {
 	s := r.c.store.State()
 	g := s.Groups[r.group]
-	if g.Epoch != a.epoch {
+	if g.Epoch != a.epoch || !s.Abandons(g) {
 		return tasks.ErrStale
 	}
 	v := &survey{s: s, g: g, seen: map[string]probe.Health{g.Master: {Failures: 1}}} // do not wait long for the old master
@@ -109,7 +120,9 @@ func (r *reconciler) takeOverGroup(ctx context.Context, a action) error {
 	}
 	v.inspect(ctx, addrs...)
 	best, err := newestCopy(v, addrs[1:])
-	if err != nil {
+	if unreadable := func(addr string) bool { return !v.copies[addr].readable() }; err != nil && unreadable(g.Master) && !slices.ContainsFunc(addrs[1:], unreadable) {
+		return cmp.Or(r.revertMissing(ctx, s, position.Lineage{}), tasks.ErrStale) // that may leave the group without slots
+	} else if err != nil {
 		return err
 	}
 	a.addr, a.reason = best.addr, fmt.Sprintf("site %s was promoted by force", s.Sites.Primary)
@@ -124,25 +137,32 @@ func (r *reconciler) takeOverGroup(ctx context.Context, a action) error {
 			return err
 		}
 	}
-	lineage := v.copyOf(g.Servers[indexOf(g, a.addr)]).Lineage
-	for _, revert := range s.Unconfirmed(g.ID) {
-		if b, _ := s.Jobs[revert.Job].Batch(revert.Epoch); !lineage.Has(position.Point(*b.Unconfirmed)) {
-			if err := r.commit(ctx, revert); err != nil {
-				return err
-			}
-		}
+	if err := r.revertMissing(ctx, s, v.copyOf(g.Servers[indexOf(g, a.addr)]).Lineage); err != nil {
+		return err
 	}
 	a.kind, a.force = topology.PromotionFailover, true
 	return r.begin(ctx, a)
 }
 
-// newestCopy returns the inspected server with the most recent data. A server without a heartbeat qualifies only if the group has no
-// slots.
+// revertMissing reverts the unconfirmed switches to the group whose keys a copy lacks.
+func (r *reconciler) revertMissing(ctx context.Context, s *topology.State, copy position.Lineage) error {
+	for _, revert := range s.Unconfirmed(r.group) {
+		if b, _ := s.Jobs[revert.Job].Batch(revert.Epoch); !copy.Has(position.Point(*b.Unconfirmed)) {
+			if err := r.commit(ctx, revert); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// newestCopy returns the inspected server with the most recent data. A server without the group's label qualifies only if the group has
+// no slots.
 func newestCopy(v *survey, addrs []string) (dataCopy, error) {
 	var copies []dataCopy
 	for _, addr := range addrs {
 		c := v.copies[addr]
-		if h := c.at.Heartbeat; c.readable() && (h != nil && h.Origin == v.s.Label(v.g.ID) || !slices.Contains(masters(v.s), v.g.Master)) {
+		if c.readable() && (c.label == v.s.Label(v.g.ID) || !slices.Contains(masters(v.s), v.g.Master)) {
 			copies = append(copies, c)
 		}
 	}

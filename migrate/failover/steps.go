@@ -49,6 +49,8 @@ const (
 	// stepHandOver moves the master to the primary site. stepTakeOver does so after a forced promotion of that site.
 	stepHandOver
 	stepTakeOver
+	// stepAdopt keeps a master that has returned after a forced promotion.
+	stepAdopt
 )
 
 // steps describes every step. Each is idempotent, and checks the state again before it changes a server.
@@ -75,6 +77,7 @@ var steps = [...]struct {
 	stepLock:      {"guard a remote replica", (*reconciler).lockReplica},
 	stepHandOver:  {"switch over to the primary site", (*reconciler).switchOver},
 	stepTakeOver:  {"take over from a lost site", (*reconciler).takeOverGroup},
+	stepAdopt:     {"keep a returned master", (*reconciler).adoptMaster},
 }
 
 // rest returns the delay after a successful step before the same action may run again.

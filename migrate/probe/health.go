@@ -124,9 +124,10 @@ type Health struct {
 	Err error
 }
 
-// Heartbeat holds the label and the time of a position.Heartbeat. The server has every write that its master had at that time.
+// Heartbeat holds the label, the epoch and the time of a position.Heartbeat. The server has every write that its master had at that time.
 type Heartbeat struct {
 	Origin string
+	Epoch  uint64
 	At     time.Time
 }
 
@@ -315,7 +316,8 @@ func (h Health) after(o observation, downFailures int, timeouts Patience) Health
 	if o.cannotPersist != nil {
 		next.CannotPersist = *o.cannotPersist
 	}
-	if o.heartbeat != nil {
+	// A flush leaves only the label until the next heartbeat. A process that has not restarted still has the earlier writes.
+	if b := o.heartbeat; b != nil && !(b.At.IsZero() && b.Origin == h.Heartbeat.Origin && next.RunID == h.RunID) {
 		next.Heartbeat = *o.heartbeat
 	}
 	if o.sentinels != nil {

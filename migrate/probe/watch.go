@@ -359,9 +359,10 @@ func (o *observation) readHeartbeat(_ string, r resp.Reply) {
 	if se := (*resp.ServerError)(nil); errors.As(r.Err(), &se) && se.Code != "LOADING" {
 		return
 	}
-	o.heartbeat = &Heartbeat{}
+	origin, _ := position.ParseLabel(r.Text())
+	o.heartbeat = &Heartbeat{Origin: origin}
 	if h := position.ParseHeartbeat(r.Text()); h != nil && h.At != 0 {
-		o.heartbeat = &Heartbeat{h.Origin, time.UnixMilli(h.At)}
+		o.heartbeat = &Heartbeat{h.Origin, h.Epoch, time.UnixMilli(h.At)}
 	}
 }
 

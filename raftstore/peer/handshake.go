@@ -341,7 +341,14 @@ func NextGeneration(cluster string) string {
 	return origin + generationMark + strconv.Itoa(number+1)
 }
 
-// generation splits a cluster ID into the original ID and the number of recoveries,
+// GenerationAt is like NextGeneration, but numbers the recovery by its time. So of two recoveries that do not know of each other, this
+// one supersedes an earlier one, and any from NextGeneration.
+func GenerationAt(cluster string, at time.Time) string {
+	origin, number := generation(cluster)
+	return origin + generationMark + strconv.Itoa(max(number+1, int(at.Unix())))
+}
+
+// generation splits a cluster ID into the original ID and the number of the last recovery,
 // which is 0 for a cluster that was never recovered.
 func generation(cluster string) (origin string, number int) {
 	at := strings.LastIndex(cluster, generationMark)

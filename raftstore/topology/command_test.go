@@ -28,7 +28,7 @@ func bodies() []Body {
 		ServerAttach{Group: 1, Server: server}, ServerDetach{Group: 1, Addr: "127.0.0.1:7001", Force: true}, ServerUpdate{Group: 1, Server: server},
 		SlotsAssign{Ranges: []SlotRange{{Start: 1, End: 2, Group: 1}}}, SettingSet{Name: "timeout", Value: "5s"}, SettingsSet{Settings: []SettingSet{{Name: "timeout", Value: "5s"}}},
 		BackupDone{Location: "h:/b"},
-		SiteStandby{Site: "west"}, SitePromote{Site: "west", Force: true}, SlotsConfirm{Job: 3, Epoch: 4}, SlotsRevert{Job: 3, Epoch: 4}, JobSkipStandby{ID: 3},
+		SiteStandby{Site: "west"}, SitePromote{Site: "west", Force: true}, MasterAdopt{Group: 1}, SlotsConfirm{Job: 3, Epoch: 4}, SlotsRevert{Job: 3, Epoch: 4}, JobSkipStandby{ID: 3},
 		RotationBegin{Kind: SecretServers, New: "new", Force: true}, RotationAdvance{Kind: SecretServers, Epoch: 3, Skipped: "node n2"},
 		RestoreDone{Task: 9, Groups: []GroupAdd{{ID: 1, Servers: []Server{{Addr: "h:1"}}}}, Slots: []SlotRange{{End: 1023, Group: 1}}},
 		UserSet{Name: "ann", Rules: "on", Was: "off", Extended: true},

@@ -251,16 +251,13 @@ func Recover(s *State, r Recovery) (*State, error) {
 	next.recoverFleet(left)
 	what := fmt.Sprintf("cluster %s recovered as %s from node %s at epoch %d; removed nodes: %s",
 		s.ClusterID, r.ClusterID, node.ID, s.Epoch, cmp.Or(strings.Join(left, " "), "no node"))
+	if (r.Takeover || node.Site != s.Sites.Primary) && len(left) > 0 { // a repeated recovery keeps the first one's list
+		next.Sites.leaveBehind(s, left)
+	}
 	if r.Takeover {
 		promotion := SitePromote{Site: node.Site, Force: true}
 		if err := promotion.apply(next, Command{At: r.At}, r.Epoch); err != nil {
 			return nil, err
-		}
-		if len(left) > 0 { // a repeated recovery keeps the first one's list
-			next.Sites.Former, next.Sites.FormerQuorum = nil, s.Voters()/2+1
-			for _, id := range left {
-				next.Sites.Former = append(next.Sites.Former, s.Nodes[id])
-			}
 		}
 		next.restamp(s)
 		next.settleFleet()

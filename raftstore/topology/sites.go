@@ -27,10 +27,12 @@ type Sites struct {
 	Standby string `json:"standby,omitempty"`
 	// Unlabelled is the site of the nodes that run without --site.
 	Unlabelled string `json:"unlabelled"`
-	// Forced is the epoch of the last promotion if it was forced. A master that predates it and is at another site is abandoned.
+	// Forced is the epoch of the last promotion if it was forced; see State.Abandons.
 	Forced uint64 `json:"forced,omitempty"`
-	// Former lists the nodes that a forced promotion has removed, until they rejoin. FormerQuorum is the number of their voters
-	// that could elect a leader.
+	// ForcedAt is when the primary site was first promoted by force, in Unix milliseconds. The old site lacks all later writes.
+	ForcedAt int64 `json:"forced_at,omitempty"`
+	// Former lists the nodes that a takeover, or a recovery at another site than the primary, has removed, until they rejoin.
+	// FormerQuorum is the number of their voters that could elect a leader.
 	Former       []Node `json:"former,omitempty"`
 	FormerQuorum int    `json:"former_quorum,omitempty"`
 }
@@ -77,15 +79,35 @@ func (s Sites) formerAt(node string) int {
 	return slices.IndexFunc(s.Former, func(n Node) bool { return n.ID == node })
 }
 
-// FormerMayServe reports whether the nodes that a forced promotion has removed could still have a leader and serve clients.
-func (s Sites) FormerMayServe() bool {
-	voters := 0
-	for _, n := range s.Former {
-		if n.Voter {
-			voters++
-		}
+// FormerServing returns the site at which the nodes in Former could still have a leader and serve clients, or "".
+func (s Sites) FormerServing() string {
+	voters := slices.DeleteFunc(slices.Clone(s.Former), func(n Node) bool { return !n.Voter })
+	if len(voters) == 0 || len(voters) < s.FormerQuorum {
+		return ""
 	}
-	return voters > 0 && voters >= s.FormerQuorum
+	if at := slices.IndexFunc(voters, func(n Node) bool { return n.Site != s.Primary }); at >= 0 {
+		return voters[at].Site
+	}
+	return s.Primary
+}
+
+// leaveBehind records the members of before that a recovery has removed. If an earlier recovery has left a possible quorum behind,
+// that one remains the quorum to watch.
+func (s *Sites) leaveBehind(before *State, ids []string) {
+	earlier := s.FormerServing() != ""
+	if s.Former = slices.Clone(s.Former); !earlier {
+		s.Former, s.FormerQuorum = nil, before.Voters()/2+1
+	}
+	for _, id := range ids {
+		n := before.Nodes[id]
+		n.Voter = n.Voter && !earlier
+		s.Former = append(s.Former, n)
+	}
+}
+
+// Abandons reports whether a forced promotion has given up a group's master, which is at another site.
+func (s *State) Abandons(g Group) bool {
+	return g.Site() != s.Sites.Primary && max(g.Promoted, g.Adopted) < s.Sites.Forced
 }
 
 // Site returns the site of the group's master.
@@ -302,12 +324,35 @@ func (b SitePromote) apply(s *State, c Command, index uint64) *Error {
 		return noSite(b.Site)
 	}
 	if b.Site != s.Sites.Primary {
-		s.Sites.Primary, s.Sites.Standby, s.Sites.Forced = b.Site, s.Sites.Primary, 0
+		s.Sites.Primary, s.Sites.Standby, s.Sites.Forced, s.Sites.ForcedAt = b.Site, s.Sites.Primary, 0, 0
 	}
 	if b.Force {
-		s.Sites.Forced = index
+		s.Sites.Forced, s.Sites.ForcedAt = index, cmp.Or(s.Sites.ForcedAt, c.At)
 		s.abandonOtherSites(c, index)
 	}
+	return nil
+}
+
+// MasterAdopt keeps an abandoned master that has returned before any copy could replace it. It acknowledges this cluster's writes
+// from now on, so only a switchover moves it to the primary site.
+type MasterAdopt struct {
+	Group int `json:"group"`
+}
+
+func (MasterAdopt) typeName() string { return "master-adopt" }
+func (MasterAdopt) since() Format    { return SiteFormat }
+
+func (b MasterAdopt) describe(s *State) string {
+	return fmt.Sprintf("group %d keeps its master %s, which is reachable again", b.Group, s.Groups[b.Group].Master)
+}
+
+func (b MasterAdopt) apply(s *State, _ Command, index uint64) *Error {
+	g, exists := s.Groups[b.Group]
+	if !exists || g.Promotion != nil || !s.Abandons(g) {
+		return refuse(CodeStale, "group %d has no abandoned master", b.Group)
+	}
+	g.Adopted = index
+	s.Groups[g.ID] = g
 	return nil
 }
 

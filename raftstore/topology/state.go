@@ -85,6 +85,8 @@ type Group struct {
 	// in Unix milliseconds.
 	Promoted   uint64 `json:"turned,omitempty"`
 	FailoverAt int64  `json:"failover_at,omitempty"`
+	// Adopted is the epoch of the last MasterAdopt, or 0.
+	Adopted uint64 `json:"adopted,omitempty"`
 	// Origin is the master's replication position at its promotion, or nil if unknown.
 	Origin *Origin `json:"origin,omitempty"`
 	// Forks lists the replaced masters whose lost writes have not been measured, ordered by epoch.

@@ -159,8 +159,8 @@ func unreachable(node string) Obstacle {
 // independentSite returns a site whose unreachable nodes could have a leader of their own, or "". If they missed the cluster secret,
 // neither site could tell the other to stop serving.
 func independentSite(s *topology.State, obstacles []Obstacle) string {
-	if s.Sites.FormerMayServe() {
-		return s.Sites.Former[slices.IndexFunc(s.Sites.Former, func(n topology.Node) bool { return n.Voter })].Site
+	if site := s.Sites.FormerServing(); site != "" {
+		return site
 	}
 	standby := s.NodesAt(s.Sites.Standby)
 	missed := slices.DeleteFunc(slices.Clone(standby), func(id string) bool { return !slices.Contains(obstacles, unreachable(id)) })

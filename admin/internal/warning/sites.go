@@ -66,10 +66,9 @@ func (c *collector) sites() {
 	s, own := c.State, c.State.Nodes[c.Status.ID].Site
 	for _, site := range s.SiteNames() {
 		var former []string
-		voted := false
 		for _, n := range s.Sites.Former {
 			if n.Site == site {
-				former, voted = append(former, n.ID), voted || n.Voter
+				former = append(former, n.ID)
 			}
 		}
 		away := site != own && c.siteUnreachable(site)
@@ -79,9 +78,9 @@ func (c *collector) sites() {
 		switch {
 		case former != nil:
 			p := Problem{Level: LevelDegraded, Code: "site-abandoned", Subject: Cluster(),
-				Cause:  fmt.Sprintf("nodes of site %s have not returned since a forced promotion (%s)", site, strings.Join(former, ", ")),
+				Cause:  fmt.Sprintf("nodes of site %s have not returned since a forced promotion or recovery (%s)", site, strings.Join(former, ", ")),
 				Remedy: Advise("start them or restore the link, and they rejoin; remove each one that is permanently lost with CODIS.NODE REMOVE id")}
-			if voted && s.Sites.FormerMayServe() {
+			if s.Sites.FormerServing() == site {
 				p.Evidence = []string{"if they are running, they still accept writes, which will be lost: keep clients away from them",
 					"no server at that site replicates until most of them have rejoined or were removed"}
 			}
@@ -94,7 +93,7 @@ func (c *collector) sites() {
 				Remedy: Advise("restore the link or start its machines, and it catches up")})
 		}
 	}
-	if MeasuresLag(s, c.Status.ID, c.Status.LeaderID == c.Status.ID) && !s.Sites.FormerMayServe() {
+	if MeasuresLag(s, c.Status.ID, c.Status.LeaderID == c.Status.ID) && s.Sites.FormerServing() != s.Sites.Standby {
 		c.standby(s.Sites.Standby)
 	}
 }

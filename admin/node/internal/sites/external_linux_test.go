@@ -3,6 +3,7 @@ package sites_test
 import (
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -112,6 +113,8 @@ func TestStandbyIsNotUsedForFailoverOrDurability(t *testing.T) {
 	if master := read[[]admin.Group](t, addr, "CODIS.GROUPS")[0].Master; master != c.masters[0].Addr {
 		t.Errorf("got master %s, want no failover", master)
 	}
+	codis(t, 0, addr, "site standby none")
+	awaitSite(t, addr, "west", "to be unprotected", func(s admin.Site) bool { return !s.CanTakeOver && strings.Contains(s.Why[0], "migrations do not wait") })
 }
 
 func TestStandbyNodeServesItsSite(t *testing.T) {
@@ -316,6 +319,53 @@ func TestPromotionAfterQuorumRecovery(t *testing.T) {
 	nodetest.WantExit(t, 0, "", "recover", "--dir", last.Dir, "--yes")
 	last.Start(t)
 	last.WaitLease(t)
-	codis(t, 0, last.Addr, "site promote west --force")
+	nodetest.WantText(t, codis(t, 0, last.Addr, "site promote west --force"), "move its clients")
 	nodetest.AwaitGet(t, last.Addr, "key", "kept")
+	nodetest.AwaitWarning(t, last.Addr, "site-abandoned", "e1", "still accept writes")
+	c.east.Start(t)
+	awaitSite(t, last.Addr, "east", "to rejoin", func(s admin.Site) bool { return s.Nodes == 1 })
+}
+
+func TestTakeoverRevertsACutoverToAGroupWithoutACopy(t *testing.T) {
+	t.Parallel()
+	c := newPair(t, 2, 1, nil)
+	east, west := c.east.Addr, c.west[0].Addr
+	nodetest.WaitDone(t, east, nodetest.Do(t, east, "CODIS.MIGRATE", "512", "1023", "1").Int)
+	nodetest.FillKeys(t, east, 500)
+	c.awaitReplicated()
+	c.standby[1].Kill()
+	job := nodetest.Do(t, east, "CODIS.MIGRATE", "0", "63", "2").Int
+	nodetest.WaitJob(t, east, job, "to wait", func(j nodetest.JobStatus) bool { return strings.Contains(j.Reason, "does not have the keys") })
+	nodetest.WaitText(t, west, "CODIS.HISTORY", "moved: slots 0-")
+	c.destroyEast()
+	nodetest.Must(t, errors.Join(os.RemoveAll(c.standby[1].Dir), os.Mkdir(c.standby[1].Dir, 0o700)))
+	c.standby[1].Restart(t)
+	awaitSite(t, west, "west", "to see the empty server", func(s admin.Site) bool { return strings.Contains(string(s.Groups[1].Why), "has not completed") })
+	nodetest.WantText(t, codis(t, 0, west, "site promote west --force"), "return to their source")
+	nodetest.WaitDone(t, west, job)
+	wantFilled(t, west, 500)
+}
+
+// Only the primary site's node is lost, while the standby's replica of group 1 is down and the other has just been flushed.
+func TestMasterThatServesAfterATakeoverIsNotAbandonedLater(t *testing.T) {
+	t.Parallel()
+	c := newPair(t, 2, 1, nil)
+	west := c.west[0].Addr
+	c.awaitReplicated()
+	c.standby[0].Kill()
+	c.east.Kill()
+	nodetest.Do(t, west, "FLUSHALL")
+	flushed := time.Now()
+	awaitSite(t, west, "west", "to probe the flushed replica", func(s admin.Site) bool { return s.Groups[1].LagSeconds == nil || time.Since(flushed) > 2*time.Second })
+	nodetest.WantText(t, codis(t, 1, west, "site promote west --force"), "group 1 stays unavailable", "not every group has a master")
+	nodetest.WaitText(t, west, "CODIS.HISTORY", "group 1 keeps its master")
+	nodetest.FillKeys(t, west, 200)
+
+	c.masters[0].Kill()
+	c.standby[0].Restart(t)
+	nodetest.WaitText(t, west, "CODIS.SITES", "the master of group 1 is still at site east") // the outdated replica is up
+	nodetest.AwaitWarning(t, west, "failover-blocked", c.masters[0].Addr)
+	c.masters[0].Restart(t)
+	awaitSite(t, west, "west", "to have both masters", func(s admin.Site) bool { return s.Masters == 2 })
+	wantFilled(t, west, 200)
 }

@@ -1,0 +1,21 @@
+package topology
+
+import "testing"
+
+func TestSecondTakeoverStillAwaitsTheOldSite(t *testing.T) {
+	s := managedPair(t)
+	join := func(id string, port string) {
+		s = mustApply(t, s, NodeJoin{Node: Node{ID: id, Incarnation: "i", Addr: "w:1" + port, PeerAddr: "w:2" + port, Site: "west"}})
+	}
+	join("w1", "1")
+	for i, id := range []string{"w1", "w2"} {
+		var err error
+		if s, err = Recover(s, Recovery{NodeID: id, ClusterID: "c-" + id, Epoch: uint64(1000 * (i + 1)), Takeover: true}); err != nil {
+			t.Fatal(err)
+		}
+		if got := s.Sites.FormerServing(); got != DefaultSite || !s.Sites.IsFormer("n1") {
+			t.Fatalf("takeover by %s: got %+v, want the old site to be awaited", id, s.Sites)
+		}
+		join("w2", "2")
+	}
+}
