@@ -110,6 +110,8 @@ type term struct {
 	awaited map[string]time.Time
 	// failedStarts records failed server starts by address, so that the next attempt uses another port.
 	failedStarts map[string]failedStart
+	// primaryIdle is since when the running task has had work only at other sites, or zero.
+	primaryIdle time.Time
 
 	tasks *tasks.Runner[task]
 	// active holds the tasks that were running just before the current view was taken.
@@ -222,7 +224,7 @@ func (t *term) round(leading context.Context, v View) (p Progress) {
 	if len(next.NoRoom) > 0 && len(steps) == 0 && !slices.ContainsFunc(c.Machines, func(m plan.Machine) bool { return m.Stopping > 0 && m.Problem == "" }) {
 		p.Blocked = append(p.Blocked, c.Shortage(next.NoRoom))
 	}
-	if next.Converged() && len(steps) == 0 && (s.Fleet.Task.Running() || s.Fleet.Spread) {
+	if t.outlastsStandby(v, c, steps, time.Now()) || next.Converged() && len(steps) == 0 && (s.Fleet.Task.Running() || s.Fleet.Spread) {
 		p.Activity = append(p.Activity, updating(t.endTask(ctx, s.Fleet.Layout, topology.JobDone, "")))
 	}
 	return p

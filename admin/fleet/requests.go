@@ -64,8 +64,11 @@ func changeTo(l topology.Layout, format string, args ...any) Change {
 }
 
 // simulate adds the expected steps to a change, and returns an error if the layout does not fit.
-func (v View) simulate(change Change) (Change, error) {
+func (v View) simulate(change Change, at scope) (Change, error) {
 	c := v.with(change.Layout).cluster()
+	if at == primarySite && c.Standby != "" {
+		c.Away[c.Standby] = true
+	}
 	steps, err := plan.Simulate(c)
 	for _, step := range steps {
 		if step.Action != plan.Attach {
@@ -132,7 +135,7 @@ func (v View) Scale(r Scale) (Change, error) {
 	if l.Task.Add, l.Task.Remove, err = chooseGroups(s, r); err != nil {
 		return Change{}, err
 	}
-	return v.simulate(changeTo(l, "scale started: groups %d, replicas %d", r.Groups, l.Replicas))
+	return v.simulate(changeTo(l, "scale started: groups %d, replicas %d", r.Groups, l.Replicas), scope(len(l.Task.Add) > 0))
 }
 
 // chooseGroups returns the groups to add and to remove. It removes the empty ones first, then the newest.
@@ -225,7 +228,7 @@ func (v View) Restart() (Change, error) {
 			}
 		}
 	}
-	return v.simulate(changeTo(l, "restart of %d servers started", len(members)))
+	return v.simulate(changeTo(l, "restart of %d servers started", len(members)), everySite)
 }
 
 func (v View) members() []topology.ManagedServer {
@@ -262,7 +265,7 @@ func (v View) Drain(r Drain) (Change, error) {
 	l.Drains = map[string]topology.Drain{}
 	maps.Copy(l.Drains, v.State.Fleet.Drains)
 	l.Drains[r.Node] = drain
-	change, err := v.simulate(changeTo(l, "draining node %s", r.Node))
+	change, err := v.simulate(changeTo(l, "draining node %s", r.Node), scope(v.siteOfNode(r.Node) != v.State.Sites.Primary))
 	if err != nil && !r.Force {
 		return change, fmt.Errorf("%w; FORCE moves as much as fits", err)
 	}

@@ -108,7 +108,7 @@ func (t *term) takeSteps(ctx context.Context, v View, c plan.Cluster, steps []ta
 			continue
 		}
 		p.Blocked = append(p.Blocked, text)
-		if v.State.Fleet.Task.Running() && f.last.Sub(f.first) > failAfter {
+		if v.failsTask(c.SiteOf(id.Step)) && f.last.Sub(f.first) > failAfter {
 			_ = t.endTask(ctx, v.State.Fleet.Layout, topology.JobFailed, text) // the next round retries
 		}
 	}

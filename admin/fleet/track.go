@@ -140,7 +140,7 @@ func (t *term) abandon(ctx context.Context, v View, m topology.ManagedServer) er
 	}
 	t.failedStarts[m.Addr] = failedStart{node: m.Node, reason: reason, task: f.Task.ID, at: time.Now()}
 	t.log.Warn("a new server failed", "reason", reason)
-	if f.Task.Running() {
+	if v.failsTask(v.siteOf(m)) {
 		return t.endTask(ctx, f.Layout, topology.JobFailed, reason)
 	}
 	return nil

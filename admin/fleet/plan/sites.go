@@ -65,7 +65,7 @@ func Next(c Cluster) Round {
 	primary := c.at(c.Primary)
 	merge := func(r Round) {
 		for _, step := range r.Steps {
-			if !slices.ContainsFunc(all.Steps, func(s Step) bool { return s.Group == step.Group && c.siteOf(s) != c.siteOf(step) }) {
+			if !slices.ContainsFunc(all.Steps, func(s Step) bool { return s.Group == step.Group && c.SiteOf(s) != c.SiteOf(step) }) {
 				all.Steps = append(all.Steps, step)
 			}
 		}
@@ -100,8 +100,12 @@ func Next(c Cluster) Round {
 	return all
 }
 
-func (c Cluster) siteOf(s Step) string {
-	if s.Machine == NoMachine || s.Action == DeleteGroup {
+// ConvergedAtPrimary reports whether nothing is left to do at the primary site, apart from what Group.Busy delays.
+func (c Cluster) ConvergedAtPrimary() bool { return next(c.at(c.Primary)).Converged() }
+
+// SiteOf returns the site at which a step acts.
+func (c Cluster) SiteOf(s Step) string {
+	if s.Machine == NoMachine || s.Machine >= len(c.Machines) || s.Action == DeleteGroup || s.Action == Rebalance {
 		return c.Primary
 	}
 	return c.Machines[s.Machine].Site

@@ -67,7 +67,7 @@ func TestRandomHistoriesKeepOneReplicaAtTheStandby(t *testing.T) {
 			}
 			restartedPrimary := false
 			for _, step := range steps {
-				atPrimary := c.siteOf(step) == c.Primary
+				atPrimary := c.SiteOf(step) == c.Primary
 				if !atPrimary && (step.Action == Promote || step.Action == AddGroup || step.Action == Restart && restartedPrimary) {
 					t.Fatalf("seed %d: %s", seed, c.Describe(step))
 				}
@@ -104,7 +104,7 @@ func TestStandbyNeverDelaysThePrimary(t *testing.T) {
 				}
 				g := &c.Groups[0]
 				g.Servers = slices.DeleteFunc(g.Servers, func(s Server) bool { return s.Site == "east" && s.ID != g.Master })
-				if steps := Next(c).Steps; len(steps) != 1 || steps[0].Action != Create || c.siteOf(steps[0]) != "east" {
+				if steps := Next(c).Steps; len(steps) != 1 || steps[0].Action != Create || c.SiteOf(steps[0]) != "east" {
 					t.Fatalf("got %+v, want a new replica at the primary site", steps)
 				}
 			})
