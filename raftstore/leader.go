@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -150,7 +152,7 @@ func (ld *leadership) reconcile(ctx context.Context) error {
 			change, ok = ld.findPromotion(ctx, promotable(atSite(nodes, primary), servers))
 		}
 		if !ok {
-			change, ok = vacate(ld.self.ID, primary, nodes)
+			change, ok = vacate(ld.self.ID, primary, nodes, func(ids []string) []string { return slices.Sorted(maps.Keys(ld.peers.statuses(ctx, ids, nil))) })
 		}
 		if !ok {
 			return nil

@@ -102,8 +102,8 @@ func atSite(nodes map[string]topology.Node, site string) map[string]topology.Nod
 
 // vacate returns the next step in taking the votes away from other sites than primary. It is called when no learner can be promoted.
 // Only a leader at the primary site reduces the number of voters, so a quorum never depends on nodes that have not shown that they
-// can form one.
-func vacate(self, primary string, nodes map[string]topology.Node) (change, bool) {
+// can form one. reachable filters node IDs: Raft refuses all entries while it waits for the target of a transfer.
+func vacate(self, primary string, nodes map[string]topology.Node, reachable func([]string) []string) (change, bool) {
 	var local, remote []string
 	for _, id := range slices.Sorted(maps.Keys(nodes)) {
 		if n := nodes[id]; n.Voter && n.Site == primary {
@@ -114,7 +114,9 @@ func vacate(self, primary string, nodes map[string]topology.Node) (change, bool)
 	}
 	switch leads := nodes[self].Site == primary; {
 	case !leads && len(local) > 0:
-		return change{transfer, local[0]}, true
+		if local = reachable(local); len(local) > 0 {
+			return change{transfer, local[0]}, true
+		}
 	case len(remote) > 0 && (leads || len(remote)+1 == topology.MaxVoters):
 		return change{demote, remote[0]}, true
 	}

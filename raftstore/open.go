@@ -299,6 +299,11 @@ func (s *Store) newTransport() *transport {
 			MsgpackUseNewTimeFormat: true,
 		}),
 		stalled: s.logs.stalled, unfit: s.logs.unfit, contacts: &s.peers.contacts,
+		remoteLearner: func(id string) bool {
+			nodes := s.state().Nodes
+			n, member := nodes[id]
+			return member && !n.Voter && n.Site != nodes[s.self.ID].Site
+		},
 	}
 	t.commits.send = func(id raft.ServerID, m *raft.AppendEntriesRequest) {
 		if !t.stalled() { // best effort: Raft resends the commit index later

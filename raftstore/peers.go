@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"sync"
 
 	"codis/raftstore/peer"
@@ -23,6 +24,8 @@ type peerClient struct {
 	addresses *addresses
 	contacts  contacts
 	idle      idleConns
+	// timedOut holds the IDs of the nodes whose last dial has timed out.
+	timedOut sync.Map
 }
 
 // contact is a node's reply to CODIS.PEER.
@@ -126,6 +129,11 @@ func (pc *peerClient) callJSON(ctx context.Context, into any, id string, args ..
 func (pc *peerClient) dial(ctx context.Context, id string, kind peer.Kind) (net.Conn, error) {
 	c, err := pc.dialByID(ctx, id, kind)
 	pc.local.keys.noteRejection(err)
+	if err == nil {
+		pc.timedOut.Delete(id)
+	} else if cause := errors.Join(err, ctx.Err()); errors.Is(cause, context.DeadlineExceeded) || errors.Is(cause, os.ErrDeadlineExceeded) {
+		pc.timedOut.Store(id, true)
+	}
 	if errors.Is(err, peer.ErrRecovered) && !pc.local.supersede() {
 		pc.local.leave(ErrLeftBehind)
 	}

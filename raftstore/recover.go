@@ -311,7 +311,9 @@ func (f *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 	}
 	// After an interruption, reuse the cluster ID that the first attempt chose.
 	cluster := r.identity.Recovering
-	if cluster == "" {
+	if node, member := f.state.Nodes[r.NodeID]; cluster == "" && member && node.Site != f.state.Sites.Primary {
+		cluster = peer.GenerationAt(f.state.ClusterID, time.Now()) // like a takeover, which may have been interrupted
+	} else if cluster == "" {
 		cluster = peer.NextGeneration(f.state.ClusterID)
 	}
 	after, err := topology.Recover(f.state, topology.Recovery{

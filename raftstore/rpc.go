@@ -158,7 +158,7 @@ func (s *Store) serveAsk(_ context.Context, _ redcon.Conn, query [][]byte) (any,
 }
 
 // AskNodes queries all other nodes concurrently and yields their replies as they arrive. It skips nodes that do not reply before
-// ctx ends, and old versions (state format 4) that do not support queries.
+// ctx ends, those at another site whose last dial has timed out, and old versions (state format 4) that do not support queries.
 func (s *Store) AskNodes(ctx context.Context, query ...string) iter.Seq[[]byte] {
 	return s.queryNodes(ctx, s.peers.call, query)
 }
@@ -171,13 +171,22 @@ func (s *Store) queryNodes(ctx context.Context, call func(context.Context, strin
 		defer cancel()
 		replies := make(chan []byte)
 		missing := 0
-		for id := range s.state().Nodes {
+		nodes, args := s.state().Nodes, append([]string{"ASK"}, query...)
+		for id, node := range nodes {
 			if id == s.self.ID {
+				continue
+			}
+			if _, cut := s.peers.timedOut.Load(id); cut && node.Site != nodes[s.self.ID].Site {
+				s.spawn(func() { // clients must not wait for a dead link, but the query may find that it is back
+					ctx, cancel := context.WithTimeout(s.ctx, takeoverTimeout)
+					defer cancel()
+					_, _ = call(ctx, id, args...)
+				})
 				continue
 			}
 			missing++
 			queries.Go(func() {
-				reply, _ := call(ctx, id, append([]string{"ASK"}, query...)...) // nil on failure
+				reply, _ := call(ctx, id, args...) // nil on failure
 				select {
 				case replies <- reply:
 				case <-ctx.Done():

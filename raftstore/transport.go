@@ -52,6 +52,8 @@ type transport struct {
 	stalled func() bool
 	// unfit reports whether this node must not stand for election; see logStore.unfit.
 	unfit func() bool
+	// remoteLearner reports whether a node is a learner at another site.
+	remoteLearner func(id string) bool
 	// contacts records the outcome of messages to other nodes.
 	contacts *contacts
 	commits  spreader
@@ -121,7 +123,11 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	if len(args.Entries) > 0 {
 		t.awaitCommit(id, args)
 	}
-	err := retryStale(func() error { return t.NetworkTransport.AppendEntries(id, target, args, resp) })
+	send := func() error { return t.NetworkTransport.AppendEntries(id, target, args, resp) }
+	err := retryStale(send)
+	for heartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0; err != nil && !heartbeat && t.awaitLink(id, args.Term); {
+		err = retryStale(send)
+	}
 	var stored *bool
 	if len(args.Entries) > 0 {
 		stored = &resp.Success
@@ -132,6 +138,22 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		t.contacts.noteStored(id, args.Entries[len(args.Entries)-1])
 	}
 	return err
+}
+
+// linkPoll is how often awaitLink checks for a heartbeat.
+const linkPoll = 100 * time.Millisecond
+
+// awaitLink waits until a learner at another site has accepted a heartbeat, and reports whether it has. Raft would otherwise back off
+// for up to ten seconds. After each outage of the link, that site would hold leases but miss every barrier for that long.
+func (t *transport) awaitLink(id raft.ServerID, term uint64) bool {
+	for failed := time.Now(); ; time.Sleep(linkPoll) {
+		if r := t.raft.Load(); r == nil || r.State() != raft.Leader || r.CurrentTerm() != term || !t.remoteLearner(string(id)) {
+			return false
+		}
+		if t.contacts.repliedSince(string(id), failed) {
+			return true
+		}
+	}
 }
 
 // Laggard is a voter that, at the last contact, was not contributing to the quorum.
@@ -198,6 +220,12 @@ func (c *contacts) noteStored(id raft.ServerID, entry *raft.Log) {
 		m.appended = entry.AppendedAt.UnixMilli()
 		c.met[string(id)] = m
 	}
+}
+
+func (c *contacts) repliedSince(id string, since time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.met[id].err == nil && c.met[id].at.After(since)
 }
 
 func (c *contacts) appended(id string) int64 {
