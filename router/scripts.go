@@ -118,15 +118,21 @@ func (sl *scriptLoader) find(s *session, b *backend, sha []byte) (found bool) {
 	return false
 }
 
-// kill sends SCRIPT KILL or FUNCTION KILL to all servers. It uses new, bare connections, because the shared one is
+// kill sends SCRIPT KILL or FUNCTION KILL to all servers that this node uses. It opens new, bare connections, because the shared one is
 // blocked and a busy server rejects the usual setup commands.
 func (sl *scriptLoader) kill(s *session, cmd *command.Command, args [][]byte) {
 	r, request := sl.l.r, []string{string(args[0]), string(args[1])}
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		t := r.table.Load()
-		replies := make([]string, len(t.Targets))
-		var wg sync.WaitGroup
+		var targets []routing.Target
 		for i, at := range t.Targets {
+			if !slices.Contains(t.Distant, i) {
+				targets = append(targets, at)
+			}
+		}
+		replies := make([]string, len(targets))
+		var wg sync.WaitGroup
+		for i, at := range targets {
 			wg.Go(func() { replies[i] = killAt(ctx, r.dialOptions(at), request) })
 		}
 		wg.Wait()

@@ -44,7 +44,9 @@ type wait struct {
 	// (WAITAOF only), then numreplicas.
 	wanted, least []int64
 	// until is the deadline in loop time, or 0.
-	until   int64
+	until int64
+	// before holds each master's offset before the PUBLISH. It is nil for WAIT.
+	before  map[*backend]int64
 	missing int
 	refusal []byte
 }
@@ -97,6 +99,9 @@ func (ws *writeSet) wait(s *session, cmd *command.Command, args [][]byte) (taken
 	for i := range w.least {
 		w.least[i] = math.MaxInt64
 	}
+	if len(w.wanted) > 1 {
+		w.before = map[*backend]int64{}
+	}
 	for _, b := range at {
 		mark := l.newRequest(nil, 0)
 		mark.readonly, mark.then = true, func(l *loop, q *request, reply []byte) {
@@ -104,6 +109,12 @@ func (ws *writeSet) wait(s *session, cmd *command.Command, args [][]byte) (taken
 				w.refusal = bytes.Clone(reply)
 			}
 			l.freeRequest(q)
+		}
+		if w.before != nil {
+			b.request(infoReplicationFrame, func(reply []byte) {
+				info, _, _ := resp.ParseReply(reply) // a failure only makes the count more cautious
+				w.before[b] = resp.ParseInfo(info.Text()).Int("master_repl_offset")
+			})
 		}
 		b.send(mark, markFrame)
 		w.send(b, 0)
@@ -179,7 +190,7 @@ func (w *wait) onReply(b *backend, reply []byte, listed []routing.Replica) {
 		replicas, own := &counts[len(counts)-1].Int, l.table.Members[b.srv.Group]
 		all := *replicas
 		if *replicas = own.Among(listed, all); len(counts) > 1 {
-			*replicas = own.AmongAny(listed, all)
+			*replicas = own.AmongAny(listed, all, w.before[b])
 		}
 		for i := range counts {
 			enough = enough && counts[i].Int >= w.wanted[i]

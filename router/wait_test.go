@@ -5,7 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"codis/migrate/redis"
 	"codis/raftstore/topology"
+	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
 
@@ -67,6 +69,15 @@ func TestWAITAOF(t *testing.T) {
 	p.same("WAITAOF", "0", "1", "10")
 	p.same("WAITAOF", "1", "0", "10")
 	p.same("WAITAOF", "2", "0", "10")
+
+	// A replica outside the group, such as one at a site that is cut off, stays online without acknowledging.
+	n := newPromoter(t, Config{Loops: 1})
+	n.replica.Do(t, "CONFIG", "SET", "appendonly", "yes", "appendfsync", "always")
+	other, w := n.master.StartReplica(t), dialWire(t, n.r)
+	w.wantReply("+OK\r\n", "SET", keysOf(n.r, 1, 1, "a")[0], "1")
+	resptest.WaitFor(t, "both replicas to acknowledge", func() bool { return len(redis.Followers(resp.ParseInfo(n.master.Do(t, "INFO")))) == 2 })
+	other.Pause(t)
+	w.wantReply("*2\r\n:0\r\n:1\r\n", "WAITAOF", "0", "1", "20000")
 }
 
 // TestWaitTimeoutAtAnyUptime checks the overflow test of the timeout, which mixes milliseconds with the loop's nanoseconds.

@@ -67,9 +67,9 @@ func (own Members) Among(replicas []Replica, n int64) (count int64) {
 }
 
 // AmongAny returns the minimum number of group members in any set of n replicas. WAITAOF needs this bound, because a master does
-// not list its replicas' fsynced offsets.
-func (own Members) AmongAny(replicas []Replica, n int64) int64 {
-	replicas = slices.DeleteFunc(slices.Clone(replicas), func(f Replica) bool { return f.offset == 0 }) // such as the pseudo-replica of a migration
+// not list its replicas' fsynced offsets. The set has no replica at or below the offset before, which precedes the awaited writes.
+func (own Members) AmongAny(replicas []Replica, n, before int64) int64 {
+	replicas = slices.DeleteFunc(slices.Clone(replicas), func(f Replica) bool { return f.offset <= before }) // such as a migration, or a site that is cut off
 	all := int64(len(replicas))
 	return max(0, min(n, all)-all+own.Among(replicas, all))
 }

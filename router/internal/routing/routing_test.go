@@ -166,11 +166,14 @@ func TestWaitCountsOnlyMembers(t *testing.T) {
 	} {
 		var among, amongAny [4]int64
 		for i := range int64(4) {
-			among[i], amongAny[i] = tt.members.Among(replicas, i+1), tt.members.AmongAny(replicas, i+1)
+			among[i], amongAny[i] = tt.members.Among(replicas, i+1), tt.members.AmongAny(replicas, i+1, 0)
 		}
 		if among != tt.among || amongAny != tt.amongAny {
 			t.Errorf("%v: Among %v, AmongAny %v; want %v, %v", tt.members, among, amongAny, tt.among, tt.amongAny)
 		}
+	}
+	if got := (Members{"x:1"}).AmongAny(replicas, 1, 20); got != 1 {
+		t.Errorf("got %d, want the only replica that can have been counted", got)
 	}
 }
 

@@ -88,6 +88,8 @@ type Table struct {
 	Roles   []Role
 	RunIDs  []string // "" if none is recorded
 	Health  []Health
+	// Distant lists the replicas at another site than this node, to which it sends no requests.
+	Distant []int
 	// Relabel holds, by group, the command that restores the group's label and last promotion epoch after a flush.
 	Relabel map[int][]byte
 	// Members holds the replicas that count for WAIT, by group.
@@ -301,6 +303,9 @@ func (t *Table) addGroup(g topology.Group, at Target, health map[string]Health, 
 			r.Master = index
 			t.Masters = append(t.Masters, index)
 		} else {
+			if server.Site != here.Site {
+				t.Distant = append(t.Distant, index)
+			}
 			if seen.Diverged || g.HasDiverged(server.Addr) {
 				continue
 			}
