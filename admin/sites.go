@@ -95,7 +95,7 @@ func (o *Ops) sites(context.Context, Caller, none) (Sites, error) {
 		state := obs.Servers[c.Addr].State
 		switch {
 		case c.Addr == s.Groups[c.Group].Master, c.Addr == "" && warning.SlotsPerGroup(s)[c.Group] == 0:
-		case c.Addr == "" || c.Why != "" && (state == probe.StateDown || state == probe.StateUp):
+		case c.Addr == "" || c.Why != "" && s.Groups[c.Group].Promotion == nil && (state == probe.StateDown || state == probe.StateUp):
 			all.Blocked = append(all.Blocked, fmt.Sprintf("group %d: %s", c.Group, c.Why))
 		default:
 			all.Moving = append(all.Moving, fmt.Sprintf("the master of group %d is still at site %s", c.Group, s.Groups[c.Group].Site()))

@@ -86,6 +86,7 @@ func boundOf(nodes map[string]topology.Node, accounts map[string]Accounts, f top
 }
 
 // bound plans recording an upper bound on the writes lost in a failover, once all nodes have reported or two leases have passed.
+// It does not wait for a site that is cut off, because durable writes may be waiting for the former master.
 func (d *decision) bound() {
 	if d.g.Promotion != nil {
 		return
@@ -95,9 +96,9 @@ func (d *decision) bound() {
 			continue
 		}
 		reported := true
-		for id := range d.s.Nodes {
+		for id, node := range d.s.Nodes {
 			_, ok := d.o.accounts[id].of(f)
-			reported = reported && ok
+			reported = reported && (ok || d.cutOff(node.Site))
 		}
 		if late := d.o.now.Sub(time.UnixMilli(f.At)) > 2*d.s.Settings.Duration("lease"); reported || late {
 			d.add(action{step: stepBound, fork: &f, bound: boundOf(d.s.Nodes, d.o.accounts, f)})

@@ -76,3 +76,17 @@ func TestBoundDecision(t *testing.T) {
 		}
 	}
 }
+
+func TestBoundDoesNotWaitForASiteThatIsCutOff(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	s := &topology.State{Settings: topology.Settings{}, Nodes: map[string]topology.Node{"e1": {Site: "east"}, "w1": {Site: "west"}}}
+	g := topology.Group{ID: 1, Forks: []topology.Fork{{Addr: "a", Epoch: 7, At: now.UnixMilli()}}, Servers: []topology.Server{{Addr: "w:1", Site: "west"}}}
+	accounts := map[string]Accounts{"e1": {Epoch: 7, Masters: []Account{{Addr: "a"}}}}
+	for failures, want := range []int{0, 1} {
+		d := &decision{s: s, g: g, o: view{reports: reports{leader: "e1", accounts: accounts}, now: now, seen: map[string]probe.Health{"w:1": {Failures: failures}}}}
+		if d.bound(); len(d.actions) != want {
+			t.Errorf("%d failed probes: got %+v, want %d actions", failures, d.actions, want)
+		}
+	}
+}

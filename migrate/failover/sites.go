@@ -59,6 +59,12 @@ func CopyAt(s *topology.State, g topology.Group, site string, seen map[string]pr
 	return best
 }
 
+// cutOff reports whether a site other than the leader's has servers of the group, all of which are unreachable.
+func (d *decision) cutOff(site string) bool {
+	servers := d.g.At(site)
+	return site != d.s.Nodes[d.o.leader].Site && len(servers) > 0 && !slices.ContainsFunc(servers, func(v topology.Server) bool { return d.o.seen[v.Addr].Failures == 0 })
+}
+
 // abandoned reports whether a forced promotion has left the group's master behind, and the new primary site can continue without it:
 // a server there has the data, the group needs none, or slots can return to their source.
 func (d *decision) abandoned() bool {

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"codis/migrate/redis"
 	"codis/migrate/tasks"
 	"codis/raftstore/topology"
+	"codis/router/resp"
 )
 
 // A remote replica is one at another site than its master. It never keeps a valid password for the master: the leader issues one for
@@ -87,6 +89,9 @@ func (r *reconciler) connectRemote(ctx context.Context, a action) error {
 			return tasks.ErrStale
 		}
 		defer func() { <-r.c.turn }()
+		if err := r.yield(ctx, a, c.member); err != nil {
+			return err
+		}
 	}
 	ticket := r.newTicket(s, g)
 	issue := func() error {
@@ -107,7 +112,7 @@ func (r *reconciler) connectRemote(ctx context.Context, a action) error {
 		return err
 	}
 	defer r.c.cfg.Watcher.Look(a.addr)
-	return r.awaitLink(ctx, g, a.addr, issue)
+	return r.awaitLink(ctx, g, a, issue)
 }
 
 // awaitTurn waits until no other remote replica is in a full synchronization, including one that this leader has not started. If it
@@ -144,7 +149,7 @@ func (c *Controller) onlyOneCopying(addr string) bool {
 
 // awaitLink waits until a replica is connected, or its attempt has failed. It calls issue repeatedly, because a rotation of the
 // guard's password also removes the replica's.
-func (r *reconciler) awaitLink(ctx context.Context, g topology.Group, addr string, issue func() error) error {
+func (r *reconciler) awaitLink(ctx context.Context, g topology.Group, a action, issue func() error) error {
 	var read int64
 	for active := time.Now(); time.Since(active) < stallTimeout; {
 		select {
@@ -153,11 +158,11 @@ func (r *reconciler) awaitLink(ctx context.Context, g topology.Group, addr strin
 			return context.Cause(ctx)
 		}
 		s := r.c.store.State()
-		if now := s.Groups[g.ID]; indexOf(now, addr) < 0 || masterProcess(now) != masterProcess(g) {
+		if now := s.Groups[g.ID]; indexOf(now, a.addr) < 0 || masterProcess(now) != masterProcess(g) {
 			return tasks.ErrStale
 		}
 		query, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
-		m := queryMember(query, redis.TargetFor(s, g.ID, addr))
+		m := queryMember(query, redis.TargetFor(s, g.ID, a.addr))
 		cancel()
 		switch {
 		case m.LinkUp:
@@ -165,6 +170,9 @@ func (r *reconciler) awaitLink(ctx context.Context, g topology.Group, addr strin
 		case m.err == nil && !m.loading && m.SyncRead < read:
 			return errors.New("its full synchronization was interrupted")
 		case m.Syncing || m.loading:
+			if err := r.yield(ctx, a, m); err != nil {
+				return err
+			}
 			active, read = time.Now(), max(read, m.SyncRead)
 		}
 		if read == 0 {
@@ -174,6 +182,35 @@ func (r *reconciler) awaitLink(ctx context.Context, g topology.Group, addr strin
 		}
 	}
 	return fmt.Errorf("it has not connected to %s within %v; check that its host can reach that address", g.Master, stallTimeout)
+}
+
+// yield returns tasks.ErrStale, and ends a remote replica's transfer, if another replica needs a full synchronization. A master has
+// one child process, so a local replica would otherwise wait until the snapshot has crossed the link, and durable writes with it.
+func (r *reconciler) yield(ctx context.Context, a action, remote member) error {
+	if remote.loading {
+		return nil
+	}
+	s := r.c.store.State()
+	g := s.Groups[r.group]
+	ctx, cancel := context.WithTimeout(ctx, 2*r.c.cfg.StepTimeout)
+	defer cancel()
+	c, err := redis.Dial(ctx, redis.TargetFor(s, g.ID, g.Master))
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	info, err := c.Do(ctx, "INFO", "replication")
+	switch waiting := len(redis.Unsynchronized(resp.ParseInfo(info.Text()))); {
+	case err != nil:
+		return err
+	case waiting > 0 && !remote.Syncing:
+		return tasks.ErrStale
+	case waiting > 1:
+		r.c.log.Info("interrupting a remote replica's full synchronization for another replica", "group", g.ID, "server", a.addr)
+		a.epoch = g.Epoch // attaching the other replica may have raised it
+		return cmp.Or(r.stopTransfer(ctx, a), tasks.ErrStale)
+	}
+	return nil
 }
 
 // revoke removes a ticket from the master. If that fails, the next rotation of the guard's password removes it.

@@ -99,6 +99,12 @@ func Stalled(info resp.Info) []string {
 	return replicaAddrs(info, func(fields map[string]string) bool { return fields["lag"] != "0" && fields["lag"] != "1" })
 }
 
+// Unsynchronized returns the addresses of the replicas that are receiving a snapshot, or waiting for one. It omits stream readers,
+// which announce no port.
+func Unsynchronized(info resp.Info) []string {
+	return replicaAddrs(info, func(fields map[string]string) bool { return fields["state"] != "online" && fields["port"] != "0" })
+}
+
 // replicaAddrs returns the addresses of the replicas whose INFO fields satisfy keep.
 func replicaAddrs(info resp.Info, keep func(fields map[string]string) bool) []string {
 	var list []string

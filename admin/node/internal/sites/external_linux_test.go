@@ -96,7 +96,22 @@ func TestStandbyIsNotUsedForFailoverOrDurability(t *testing.T) {
 	nodetest.WantError(t, addr, "no node is at site north", "CODIS.GROUP", "ATTACH", "1", local.Addr, "SITE", "north")
 	nodetest.WantError(t, addr, "several sites", "CODIS.CONFIG", "SET", "on-quorum-loss", "serve")
 
+	c.standby[0].Kill()
+	nodetest.WantError(t, addr, "NOTBUSY", "SCRIPT", "KILL")
+
+	// The local replica's synchronization interrupts one that would outlast the attach.
+	for i := range 200 { // large values, because the master notices a disconnection only when it has data to send
+		nodetest.Do(t, addr, "SETRANGE", fmt.Sprint("large:", i), "20000", "x")
+	}
+	for name, value := range map[string]string{"rdb-key-save-delay": "400000", "rdbcompression": "no", "repl-diskless-sync": "yes"} {
+		c.masters[0].Do(t, "CONFIG", "SET", name, value)
+	}
+	nodetest.Must(t, errors.Join(os.RemoveAll(c.standby[0].Dir), os.Mkdir(c.standby[0].Dir, 0o700)))
+	c.standby[0].Restart(t)
+	resptest.WaitFor(t, "the transfer", func() bool { return counter(t, c.masters[0], "persistence", "rdb_bgsave_in_progress") == 1 })
+	c.masters[0].Do(t, "CONFIG", "SET", "rdb-key-save-delay", "0")
 	codis(t, 0, addr, "group attach 1 "+local.Addr)
+	c.awaitConnected()
 	nodetest.Do(t, addr, "CODIS.CONFIG", "SET", "durability-replicas", "1")
 	nodetest.Retry(t, addr, "SET", "key", "1")
 	nodetest.WantError(t, addr, "needs 2 servers there", "CODIS.SITE", "PROMOTE", "west")
@@ -357,7 +372,7 @@ func TestMasterThatServesAfterATakeoverIsNotAbandonedLater(t *testing.T) {
 	nodetest.Do(t, west, "FLUSHALL")
 	flushed := time.Now()
 	awaitSite(t, west, "west", "to probe the flushed replica", func(s admin.Site) bool { return s.Groups[1].LagSeconds == nil || time.Since(flushed) > 2*time.Second })
-	nodetest.WantText(t, codis(t, 1, west, "site promote west --force"), "group 1 stays unavailable", "not every group has a master")
+	nodetest.WantText(t, codis(t, 1, west, "site promote west --force"), "group 1 stays unavailable", "group 2 loses any writes after", "not every group has a master")
 	nodetest.WaitText(t, west, "CODIS.HISTORY", "group 1 keeps its master")
 	nodetest.FillKeys(t, west, 200)
 
