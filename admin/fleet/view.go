@@ -189,7 +189,7 @@ func (v View) group(id int, members []topology.ManagedServer, machines map[strin
 		replaced := slices.ContainsFunc(members, func(o topology.ManagedServer) bool { return o.Replaces == m.ID })
 		s := plan.Server{
 			ID: m.ID, Site: v.siteOf(m), Machine: machines[m.Node], State: v.Condition(m), Outdated: slices.Contains(f.Task.Pending, m.ID),
-			Leaving: replaced || v.gone[m.ID] || f.Drains[m.Node].All,
+			Forked: forked(v.State, m), Leaving: replaced || v.gone[m.ID] || f.Drains[m.Node].All,
 			Newer: slices.ContainsFunc(members, func(o topology.ManagedServer) bool {
 				own := cmp.Or(v.release(o.Addr), v.Status(o).Release) // after a restart, a report may be older than the probe
 				return own != "" && !own.Reads(cmp.Or(v.release(m.Addr), v.Status(m).Release))

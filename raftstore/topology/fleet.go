@@ -340,16 +340,22 @@ func (b ManagedAdvance) apply(s *State, c Command, index uint64) *Error {
 	return nil
 }
 
-// ManagedGroupDel is GroupDel for a group that was found to have no keys, so that its directories can be deleted.
+// ManagedGroupDel is GroupDel for a group that was found to have no keys, so that its directories can be deleted. That does not
+// hold for a remote server that has not replicated from the current master, such as one that a forced promotion has left behind.
 type ManagedGroupDel struct{ GroupDel }
 
 func (ManagedGroupDel) typeName() string { return "managed-group-del" }
 func (ManagedGroupDel) since() Format    { return FleetFormat }
 
 func (b ManagedGroupDel) apply(s *State, c Command, index uint64) *Error {
+	g := s.Groups[b.ID]
 	for _, m := range s.Fleet.Servers {
 		if m.Group == b.ID && m.Phase == ServerMember {
 			m.Phase = ServerDetached
+			if g.Remote(m.Addr) {
+				own := g.Servers[g.serverAt(m.Addr)].ReplID
+				m.Keep = m.Keep || own != "" && own != g.Servers[g.serverAt(g.Master)].ReplID
+			}
 			s.Fleet.put(m)
 		}
 	}

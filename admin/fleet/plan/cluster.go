@@ -78,6 +78,8 @@ type Server struct {
 	Outdated bool
 	// Newer is set if the server's version is too new for another server of the group to replicate from it.
 	Newer bool
+	// Forked is set for a former master that may have unreplicated writes.
+	Forked bool
 }
 
 // State is the condition of a server.

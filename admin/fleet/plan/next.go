@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 )
@@ -128,7 +129,8 @@ func (p *planner) group(g *Group) {
 	case g.Master == "" && g.count(func(s Server) bool { return s.State == Starting }) == 0 && p.successor(g, Started) != nil:
 		p.step(AddGroup, g, p.successor(g, Started))
 	case unready != nil && g.remote && missing < 0 && unready.State != Starting: // spare the link its full sync
-		p.step(Detach, g, unready)
+		// Keep a former master, whose lost writes are counted and saved when it rejoins.
+		p.step(Detach, g, cmp.Or(g.find(func(s Server) bool { return staying(s) && s.State > Started && s.State != Ready && !s.Forked }), unready))
 	case unready != nil:
 		p.wait(g, unready)
 	case g.ID == p.restarting:

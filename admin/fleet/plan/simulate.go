@@ -114,7 +114,7 @@ func (c Cluster) shortage(groups []int) string {
 			excluded += fmt.Sprintf("; node %s: %s", m.ID, m.Problem)
 		case m.Drained:
 			excluded += fmt.Sprintf("; node %s is drained", m.ID)
-		case first.Unfit[i]:
+		case first.Unfit[i] && m.Capacity > 0:
 			excluded += fmt.Sprintf("; the executable of node %s cannot read the group's data", m.ID)
 		case m.Capacity > 0:
 			nodes, capacity = nodes+1, capacity+m.Capacity

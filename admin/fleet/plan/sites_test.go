@@ -135,3 +135,14 @@ func TestGroupIsDeletedOnceAfterItsSlotsHaveMoved(t *testing.T) {
 		t.Errorf("got %+v, want one deletion", steps)
 	}
 }
+
+func TestReturnedSiteKeepsItsFormerMaster(t *testing.T) {
+	c := twoSites(t, 1, 0)
+	g := &c.Groups[0]
+	at := slices.IndexFunc(g.Servers, func(s Server) bool { return s.Site == "west" })
+	g.Servers[at].State, g.Servers[at].Forked = Behind, true
+	g.Servers = append(g.Servers, Server{ID: "replica", Site: "west", Machine: 4 + (g.Servers[at].Machine+1)%4, State: Behind})
+	if steps := Next(c).Steps; len(steps) != 1 || steps[0].Action != Detach || steps[0].Server != "replica" {
+		t.Errorf("got %+v, want the former replica to be detached", steps)
+	}
+}

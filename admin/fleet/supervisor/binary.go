@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,9 +64,7 @@ func FindBinary(ctx context.Context, name string) (Binary, error) {
 	out, err := cmd.CombinedOutput()
 	match := versionLine.FindStringSubmatch(string(out))
 	if match == nil {
-		if err == nil {
-			err = errors.New("not a Redis or Valkey server")
-		}
+		err = cmp.Or(ctx.Err(), err, errors.New("not a Redis or Valkey server"))
 		return Binary{}, fmt.Errorf("%s --version: %w: %s", path, err, lastLines(out))
 	}
 	b := Binary{Path: path, Release: Release("valkey " + match[2])}

@@ -27,11 +27,19 @@ const (
 	lockFile = "lock"
 	// releaseFile holds the Release that last loaded the data.
 	releaseFile = "release"
+	// formerFile holds the group and address that a removed server had.
+	formerFile = "former"
 
 	maxLogSize = 8 << 20
 )
 
 func (d directory) path(name string) string { return filepath.Join(string(d), name) }
+
+// Former returns the group and address of the removed server whose directory is at path. They are zero if unknown.
+func Former(path string) (group int, addr string) {
+	_, _ = fmt.Sscan(directory(path).read(formerFile), &group, &addr) // earlier versions did not write the file
+	return group, addr
+}
 
 // read returns the contents of a small file; empty if it cannot be read.
 func (d directory) read(name string) string {

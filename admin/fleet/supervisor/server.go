@@ -106,7 +106,7 @@ func (v *server) check(ctx context.Context) (busy bool) {
 }
 
 func (v *server) fail(err error) {
-	if err != nil && !errors.Is(err, errNotNow) && err.Error() != v.Error {
+	if err != nil && !errors.Is(err, errNotNow) && !errors.Is(err, context.Canceled) && err.Error() != v.Error {
 		v.Error = err.Error()
 		v.log.Error("managed server failed", "error", err)
 	}
@@ -189,10 +189,10 @@ func (v *server) remove(m topology.ManagedServer) error {
 	if exited, err := v.dir.terminate(); !exited {
 		return err
 	}
-	if !m.Keep {
-		if err := os.RemoveAll(string(v.dir)); err != nil {
-			return err
-		}
+	if m.Keep {
+		_ = v.dir.write(formerFile, fmt.Sprint(m.Group, " ", m.Addr)) // only for display, and the directory may be missing
+	} else if err := os.RemoveAll(string(v.dir)); err != nil {
+		return err
 	}
 	v.Removed, v.Error = true, ""
 	v.log.Info("removed a managed server", "dir", v.dir, "data-kept", m.Keep)

@@ -110,7 +110,8 @@ func (s *Store) leftovers() (list []Copy) {
 		if !current || err != nil || listed && (m.Node == s.cfg.Node || !member) {
 			continue
 		}
-		list = append(list, Copy{ID: id, Node: s.cfg.Node, At: info.ModTime().UnixMilli(), Bytes: sizeOf(path), Format: "aof", Path: path,
+		group, addr := supervisor.Former(path)
+		list = append(list, Copy{ID: id, Node: s.cfg.Node, Group: group, Server: addr, At: info.ModTime().UnixMilli(), Bytes: sizeOf(path), Format: "aof", Path: path,
 			Reason: "it is the directory of a former managed server"})
 	}
 	return list

@@ -331,9 +331,10 @@ func TestPromotionAfterQuorumRecovery(t *testing.T) {
 	last := c.west[0]
 	nodetest.WantText(t, codis(t, 1, last.Addr, "site promote west --force"), "run codis recover on this node")
 	last.Kill()
-	nodetest.WantExit(t, 0, "", "recover", "--dir", last.Dir, "--yes")
+	nodetest.WantExit(t, 0, "then run codis site promote west --force", "recover", "--dir", last.Dir, "--yes")
 	last.Start(t)
 	last.WaitLease(t)
+	nodetest.AwaitWarning(t, last.Addr, "site-unreachable", "still has masters", "PROMOTE west FORCE")
 	nodetest.WantText(t, codis(t, 0, last.Addr, "site promote west --force"), "move its clients")
 	nodetest.AwaitGet(t, last.Addr, "key", "kept")
 	nodetest.AwaitWarning(t, last.Addr, "site-abandoned", "e1", "still accept writes")

@@ -180,9 +180,45 @@ func TestRemovedSiteLeavesNothingBehind(t *testing.T) {
 	nodetest.WantText(t, codis(t, 1, w.addrs("east")[0], "site standby north"), "--servers")
 	w.run("east", "site standby west")
 	nodetest.FillKeys(t, w.addrs("east")[0], 10)
+
+	// The standby fails at the start of a planned promotion, which is then undone.
+	w.run("east", "config set lease 10s")
+	awaitSite(t, w.addrs("east")[0], "west", "to be connected", connected)
+	w.Nodes[w.at["west"][0]].Kill()
+	w.run("east", "site promote west --no-wait")
 	w.PowerOff(w.at["west"]...)
+	nodetest.WantText(t, w.run("east", "site promote east"), "east   primary")
+	wantFilled(t, w.addrs("east")[0], 10)
+	w.run("east", "config set lease 5s")
 	nodetest.AwaitWarning(t, w.addrs("east")[0], "site-unreachable", "site west")
 	w.run("east", "node remove --force "+w.at["west"][0])
 	w.Await("its server to be dropped", func(f admin.Fleet) bool { return f.Settled && len(nodetest.Attached(f.Machines...)) == 1 })
-	nodetest.AwaitWarning(t, w.addrs("east")[0], "standby-incomplete", "no server at this site")
+	nodetest.AwaitWarning(t, w.addrs("east")[0], "standby-incomplete", "no server at this site", "STANDBY none")
+	w.run("east", "site standby none")
+}
+
+func TestScaleInAfterATakeoverKeepsTheOldSitesWrites(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	w.add("east", 1, true, nil)
+	w.add("west", 1, true, nil)
+	w.run("east", "scale --groups 2 --replicas 0")
+	w.run("east", "site standby west")
+	heal := w.link.Cut()
+	nodetest.FillKeys(t, w.addrs("east")[0], 100)
+	w.PowerOff(w.at["east"]...)
+	heal()
+	w.run("west", "site promote west --force")
+	w.run("west", "scale --groups 1")
+	w.Nodes[w.at["east"][0]].Start(t)
+	nodetest.WaitFor(t, "a kept copy of each group", func() error {
+		var groups []int
+		for _, c := range nodetest.KeptCopies(t, w.addrs("west")[0]) {
+			groups = append(groups, c.Group)
+		}
+		if slices.Sort(groups); !slices.Equal(groups, []int{1, 2}) {
+			return fmt.Errorf("got copies of the groups %v", groups)
+		}
+		return nil
+	})
 }
