@@ -60,7 +60,7 @@ type Site struct {
 	LagSeconds  *float64        `json:"lag_seconds" doc:"Largest lag of its groups; null for the primary site, or if a group has no copy"`
 	CanTakeOver bool            `json:"can_take_over"`
 	Why         List[string]    `json:"why" doc:"Why it could not take over"`
-	Former      List[string]    `json:"former" doc:"Nodes that a forced promotion has removed, and that have not returned"`
+	Former      List[string]    `json:"former" doc:"Nodes that a forced promotion or recovery has removed, and that have not returned"`
 	Groups      List[SiteGroup] `json:"groups" doc:"Empty for the primary site"`
 }
 

@@ -91,7 +91,7 @@ func (s *session) printSites(all admin.Sites) error {
 			lines = append(lines, fmt.Sprintf("site %s cannot take over: %s", site.Name, why))
 		}
 		if len(site.Former) > 0 {
-			lines = append(lines, fmt.Sprintf("nodes of site %s that have not returned since the forced promotion: %s", site.Name, strings.Join(site.Former, ", ")))
+			lines = append(lines, fmt.Sprintf("nodes of site %s that have not rejoined: %s", site.Name, strings.Join(site.Former, ", ")))
 		}
 	}
 	if lines = slices.Concat(lines, all.Moving, all.Blocked); !all.Live {

@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -221,6 +222,11 @@ func (t *term) round(leading context.Context, v View) (p Progress) {
 	next, steps := t.plan(c)
 	t.takeSteps(leading, v, c, steps, &p)
 	p.Activity = append(p.Activity, next.Waiting...)
+	for _, id := range slices.Sorted(maps.Keys(s.Fleet.Drains)) {
+		if site := v.siteOfNode(id); c.Away[site] && !v.Drained(id) {
+			p.Blocked = append(p.Blocked, fmt.Sprintf("the drain of node %s waits for site %s, which is unreachable", id, site))
+		}
+	}
 	if len(next.NoRoom) > 0 && len(steps) == 0 && !slices.ContainsFunc(c.Machines, func(m plan.Machine) bool { return m.Stopping > 0 && m.Problem == "" }) {
 		p.Blocked = append(p.Blocked, c.Shortage(next.NoRoom))
 	}

@@ -211,7 +211,7 @@ func (v View) Restart() (Change, error) {
 		r, up := v.Reports[m.Node]
 		switch status := v.Status(m); {
 		case !up || r.Problem != "":
-			return Change{}, operation.Refuse(operation.CodeServer, "", "node %s cannot restart its servers: %s", m.Node, cmp.Or(r.Problem, "it is unreachable"))
+			return Change{}, operation.Refuse(operation.CodeServer, "a rolling restart needs every node that has servers: restore or remove it", "node %s cannot restart its servers: %s", m.Node, cmp.Or(r.Problem, "it is unreachable"))
 		case !r.Release.Reads(status.Release):
 			return Change{}, operation.Refuse(operation.CodeServer, "install that version or a newer one",
 				"the executable of node %s is %s, which cannot read the data of server %s (%s)", m.Node, r.Release, m.Addr, status.Release)

@@ -129,7 +129,13 @@ func run(ctx context.Context, p *raftstore.Recovery, d directory, t invocation) 
 	if err := d.Commit(); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(t.out, "Done. Start node %s as before. On each other machine, run codis node reset --dir DIR --yes, then start its node as before.\n", p.NodeID)
+	next := "On each other machine, run codis node reset --dir DIR --yes, then start its node as before."
+	if site := p.After.Nodes[p.NodeID].Site; site != p.After.Sites.Primary {
+		next = fmt.Sprintf("If site %s is lost, then run codis site promote %s --force.", p.After.Sites.Primary, site)
+	} else if site != "" {
+		next = "Then start the other nodes."
+	}
+	_, err := fmt.Fprintf(t.out, "Done. Start node %s as before. %s\n", p.NodeID, next)
 	return err
 }
 
@@ -187,7 +193,11 @@ func consequences(p *raftstore.Recovery) string {
 		lines = append(lines, "Operations in progress resume from this node's state. If that is stale, keys may be on the wrong group: codis fsck finds them.")
 	}
 	if left := removedNodes(p); len(left) > 0 {
-		lines = append(lines, fmt.Sprintf("Removed nodes: %s. A node that returns is rejected and stops, until you run codis node reset on its machine.", strings.Join(left, ", ")))
+		fate := "is rejected and stops, until you run codis node reset on its machine"
+		if p.After.Sites.Primary != "" {
+			fate = "rejoins automatically"
+		}
+		lines = append(lines, fmt.Sprintf("Removed nodes: %s. A node that returns %s.", strings.Join(left, ", "), fate))
 	}
 	if awaited := p.After.Fleet.Awaited; len(awaited) > 0 {
 		lines = append(lines, fmt.Sprintf("The managed servers of %s are adopted when those nodes rejoin. They are replaced only after server-replace-after (%s) or codis node remove.",

@@ -75,8 +75,7 @@ func (c *collector) sites() {
 		c.list = slices.DeleteFunc(c.list, func(w Warning) bool {
 			return away && c.siteOf(w.Subject) == site && (own != s.Sites.Primary || w.Subject != Server(s.Groups[w.Group].Master))
 		})
-		switch {
-		case former != nil:
+		if former != nil {
 			p := Problem{Level: LevelDegraded, Code: "site-abandoned", Subject: Cluster(),
 				Cause:  fmt.Sprintf("nodes of site %s have not returned since a forced promotion or recovery (%s)", site, strings.Join(former, ", ")),
 				Remedy: Advise("start them or restore the link, and they rejoin; remove each one that is permanently lost with CODIS.NODE REMOVE id")}
@@ -85,6 +84,13 @@ func (c *collector) sites() {
 					"no server at that site replicates until most of them have rejoined or were removed"}
 			}
 			c.add(p)
+		}
+		stranded := func(g topology.Group) bool { return g.Site() == site && !s.Abandons(g) && c.owned[g.ID] > 0 }
+		switch leader := s.Nodes[c.Status.LeaderID].Site; {
+		case away && leader == own && slices.ContainsFunc(slices.Collect(maps.Values(s.Groups)), stranded): // after codis recover, or during a promotion
+			c.add(Problem{Level: LevelCritical, Code: "site-unreachable", Subject: Cluster(), Cause: fmt.Sprintf("site %s is unreachable, and still has masters", site),
+				Remedy: Advise("restore the link; if that site is lost, CODIS.SITE PROMOTE %s FORCE DRYRUN shows what replacing them would lose", own)})
+		case former != nil:
 		case away && site == s.Sites.Primary && own == s.Sites.Standby && c.Status.LeaderID == "":
 			c.add(Problem{Level: LevelDown, Code: "site-unreachable", Subject: Cluster(), Cause: fmt.Sprintf("the primary site %s is unreachable from site %s", site, own),
 				Remedy: Advise("restore the link; if that site is lost, CODIS.SITE PROMOTE %s FORCE DRYRUN shows what a takeover would lose", own)})
@@ -109,9 +115,13 @@ func (c *collector) standby(site string) {
 		}
 	}
 	if missing != nil {
+		remedy := Advise("wait for the synchronization, which CODIS.SITES shows; attach a replica at that site to each external group")
+		if len(c.State.NodesAt(site)) == 0 {
+			remedy = Advise("start nodes with --site %s, or run CODIS.SITE STANDBY none", site)
+		}
 		c.add(Problem{Level: LevelDegraded, Code: "standby-incomplete", Subject: Cluster(), Evidence: missing[:min(len(missing), maxGroupsListed)],
 			Cause:  fmt.Sprintf("the standby site %s lacks a copy (groups: %d)", site, len(missing)),
-			Remedy: Advise("wait for the synchronization, which CODIS.SITES shows; attach a replica at that site to each external group")})
+			Remedy: remedy})
 	}
 	if lagging != nil {
 		c.add(Problem{Level: LevelDegraded, Code: "standby-lag", Subject: Cluster(), Evidence: lagging[:min(len(lagging), maxGroupsListed)],
