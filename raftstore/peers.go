@@ -24,7 +24,7 @@ type peerClient struct {
 	addresses *addresses
 	contacts  contacts
 	idle      idleConns
-	// timedOut holds the IDs of the nodes whose last dial has timed out.
+	// timedOut holds the IDs of the nodes whose last dial has timed out. The value is true while redial is running.
 	timedOut sync.Map
 }
 
@@ -132,7 +132,7 @@ func (pc *peerClient) dial(ctx context.Context, id string, kind peer.Kind) (net.
 	if err == nil {
 		pc.timedOut.Delete(id)
 	} else if cause := errors.Join(err, ctx.Err()); errors.Is(cause, context.DeadlineExceeded) || errors.Is(cause, os.ErrDeadlineExceeded) {
-		pc.timedOut.Store(id, true)
+		pc.timedOut.LoadOrStore(id, false)
 	}
 	if errors.Is(err, peer.ErrRecovered) && !pc.local.supersede() {
 		pc.local.leave(ErrLeftBehind)
@@ -141,6 +141,16 @@ func (pc *peerClient) dial(ctx context.Context, id string, kind peer.Kind) (net.
 		c = wrap(id, c)
 	}
 	return c, err
+}
+
+// redial checks in the background whether a node in timedOut is back, unless a check is in progress.
+func (pc *peerClient) redial(id string) {
+	if pc.timedOut.CompareAndSwap(id, false, true) {
+		pc.spawn(func() {
+			defer pc.timedOut.CompareAndSwap(id, true, false)
+			pc.statuses(pc.ctx, []string{id}, nil)
+		})
+	}
 }
 
 func (pc *peerClient) dialByID(ctx context.Context, id string, kind peer.Kind) (net.Conn, error) {

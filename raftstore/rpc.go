@@ -177,11 +177,7 @@ func (s *Store) queryNodes(ctx context.Context, call func(context.Context, strin
 				continue
 			}
 			if _, cut := s.peers.timedOut.Load(id); cut && node.Site != nodes[s.self.ID].Site {
-				s.spawn(func() { // clients must not wait for a dead link, but the query may find that it is back
-					ctx, cancel := context.WithTimeout(s.ctx, takeoverTimeout)
-					defer cancel()
-					_, _ = call(ctx, id, args...)
-				})
+				s.peers.redial(id) // clients must not wait for a dead link
 				continue
 			}
 			missing++

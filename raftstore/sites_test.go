@@ -69,7 +69,7 @@ func TestQueriesDoNotWaitForASiteThatIsCutOff(t *testing.T) {
 	t.Parallel()
 	leader, learner := twoSites(t, func(*Config) {})
 	learner.kill()
-	silent := resptest.Listen(t, "tcp", learner.cfg.PeerAddr) // accepts connections, and never replies
+	hung := resptest.Listen(t, "tcp", learner.cfg.PeerAddr) // accepts connections, and never replies
 	ask := func(timeout time.Duration) (replies [][]byte, err error) {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		defer cancel()
@@ -79,7 +79,7 @@ func TestQueriesDoNotWaitForASiteThatIsCutOff(t *testing.T) {
 	if _, err := ask(leader.cfg.PeerTimeout / 2); err != nil {
 		t.Errorf("the second query has waited too: %v", err)
 	}
-	silent.Close()
+	hung.Close()
 	learner.open().SetNodeHandler(func([][]byte) []byte { return []byte("reply") })
 	resptest.WaitFor(t, "a reply", func() bool { replies, _ := ask(testTimeout); return len(replies) == 1 })
 }

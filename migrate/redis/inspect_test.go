@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
+	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
 
@@ -193,4 +194,15 @@ func mustInspect(tb testing.TB, t Target) Facts {
 		tb.Fatal(err)
 	}
 	return f
+}
+
+func TestUnsynchronizedListsEachReplicaOnce(t *testing.T) {
+	info := resp.ParseInfo("connected_slaves:4\r\n" +
+		"slave0:ip=a,port=1,state=wait_bgsave,offset=0,lag=0,type=rdb-channel\r\n" +
+		"slave1:ip=a,port=1,state=bg_transfer,offset=0,lag=0,type=main-channel\r\n" +
+		"slave2:ip=b,port=1,state=online,offset=9,lag=0,type=replica\r\n" +
+		"slave3:ip=reader,port=0,state=wait_bgsave,offset=0,lag=0\r\n")
+	if got := Unsynchronized(info); len(got) != 1 || got[0] != "a:1" {
+		t.Errorf("got %v, want a:1", got)
+	}
 }

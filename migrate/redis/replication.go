@@ -100,9 +100,11 @@ func Stalled(info resp.Info) []string {
 }
 
 // Unsynchronized returns the addresses of the replicas that are receiving a snapshot, or waiting for one. It omits stream readers,
-// which announce no port.
+// which announce no port, and the main connection of Valkey's dual-channel replication.
 func Unsynchronized(info resp.Info) []string {
-	return replicaAddrs(info, func(fields map[string]string) bool { return fields["state"] != "online" && fields["port"] != "0" })
+	return replicaAddrs(info, func(fields map[string]string) bool {
+		return fields["state"] != "online" && fields["port"] != "0" && fields["type"] != "main-channel"
+	})
 }
 
 // replicaAddrs returns the addresses of the replicas whose INFO fields satisfy keep.
