@@ -66,7 +66,27 @@ func TestPageSites(t *testing.T) {
 	p.review("sites-force")
 	p.click("Accept these losses")
 	p.confirm("Force promotion")
-	p.see("not returned since the forced promotion: n2")
+	p.see("not rejoined: n2")
 	p.wait("live updates to resume", `!document.body.classList.contains("stale")`)
 	nodetest.Retry(t, east.Addr, "SET", "greeting", "hello")
+}
+
+func TestForcedPromotionAfterQuorumRecovery(t *testing.T) {
+	t.Parallel()
+	browser, s := startBrowser(t), nodetest.NewSite(t, 1)
+	west := s.Add(1, "--site", "west")
+	s.Run("scale --groups 1 --replicas 0")
+	s.Run("site standby west")
+	s.PowerOff("n1")
+	west.Kill()
+	nodetest.WantExit(t, 0, "", "recover", "--dir", west.Dir, "--yes")
+	west.Start(t)
+	west.WaitLease(t)
+	p := openPage(t, browser, west.HTTP)
+	p.visit("sites")
+	p.click("Force promotion… site west")
+	p.submitUntil("Show what will be lost", find("Accept these losses"))
+	p.click("Accept these losses")
+	p.confirm("Force promotion")
+	nodetest.Retry(t, west.Addr, "SET", "greeting", "hello")
 }

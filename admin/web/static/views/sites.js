@@ -58,7 +58,7 @@ function siteCard(site, all) {
       fact("Voters", count(site.voters)), fact("Masters", count(site.masters)), standby && fact("Lag", lag(site.lag_seconds))),
     standby && site.why.length > 0 && callout("warning", list(site.why)),
     site.former.length > 0 && callout("warning", h("p", {},
-      `${plural(site.former.length, "node has", "nodes have")} not returned since the forced promotion: ${site.former.join(", ")}`)),
+      `${plural(site.former.length, "node has", "nodes have")} not rejoined: ${site.former.join(", ")}`)),
     standby && site.groups.length > 0 && table({ caption: `Replicas at site ${site.name}`, rows: site.groups, id: (/** @type {Copy} */ c) => c.group, columns }));
 }
 
@@ -74,14 +74,16 @@ const columns = [
  * @param {Site} site
  * @param {Sites} all
  */
-function actions({ name, role, nodes }, { live }) {
+function actions({ name, role, nodes, voters }, { live, sites }) {
   const of = `site ${name}`;
+  const force = button("Force promotion…", { role: "admin", click: () => promote(name, { force: true }), kind: "danger", of });
+  if (voters > 0 && sites.some((other) => other.name !== name && other.masters > 0 && other.nodes_up === 0)) return force;
   if (role === "primary" || nodes === 0) return null;
   if (role === "none") return live && button("Make standby…", { role: "admin", click: () => setStandby(name), of });
   return live
     ? [button("Promote…", { role: "admin", click: () => promote(name, { force: false }), of }),
       button("Turn off…", { role: "admin", click: () => setStandby("none"), kind: "quiet", of })]
-    : button("Force promotion…", { role: "admin", click: () => promote(name, { force: true }), kind: "danger", of });
+    : force;
 }
 
 /** @param {string} name A site, or "none". */
