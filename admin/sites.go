@@ -237,7 +237,7 @@ func (r sitePromotion) leaderless() bool { return r.Force }
 
 // settleTimeout is how long a promotion waits for the probes of a node that has just started, or for replicas that are reconnecting
 // after the previous promotion.
-const settleTimeout = 5 * time.Second
+const settleTimeout = 10 * time.Second
 
 func (o *Ops) sitePromote(ctx context.Context, who Caller, r sitePromotion) (SiteChange, error) {
 	obs, name := o.observeSites(), string(r.Name)

@@ -189,6 +189,11 @@ func (jn *joiner) requestJoin(ctx context.Context, through contact) ([]topology.
 	if former := jn.local.former; former != nil {
 		request.Rejoins, request.Replaces = true, former.Incarnations
 		request.Unnamed = request.Unnamed && former.NodeID == ""
+		if secrets := jn.local.keys.current(); former.Automatic && !peer.UsesSecret(c, []byte(secrets[0])) {
+			if err := jn.local.keys.revert(); err != nil {
+				return nil, err
+			}
+		}
 		if former.Site != topology.DefaultSite { // that site may have been renamed
 			request.Site = cmp.Or(request.Site, former.Site)
 		}

@@ -112,6 +112,19 @@ func (k *keyring) adopt(r topology.Rotation) error {
 	return nil
 }
 
+// revert returns to the previous secret. It is for a rotation that a site began after another one had taken over.
+func (k *keyring) revert() error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	have := k.current()
+	previous := have[len(have)-1:]
+	if err := k.save(previous); err != nil {
+		return fmt.Errorf("save the cluster secret in %s: %w", k.path(), err)
+	}
+	k.installLocked(previous)
+	return nil
+}
+
 // save writes the files in an order that leaves a valid set of secrets after a crash at any point.
 func (k *keyring) save(secrets []string) error {
 	path, dir := k.path(), filepath.Dir(k.path())

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -220,7 +221,7 @@ func (r *Recovery) run(logs raft.LogStore, snapshots raft.SnapshotStore) error {
 		r.Damaged = r.logs.reaches(r.table, r.mark)
 	}
 	if r.Damaged == nil {
-		return raft.RecoverCluster(c, fsm, logs, r.logs, aheadSnapshots{snapshots}, transport, configuration)
+		return raft.RecoverCluster(c, fsm, logs, r.logs, aheadSnapshots{snapshots, r}, transport, configuration)
 	}
 	r.LastIndex, r.LastTerm = max(r.LastIndex, r.mark.Committed, r.table.Epoch), max(r.LastTerm, r.mark.Term, 1)
 	fsm.state = r.table
@@ -228,7 +229,7 @@ func (r *Recovery) run(logs raft.LogStore, snapshots raft.SnapshotStore) error {
 	if err != nil {
 		return err
 	}
-	sink, err := aheadSnapshots{snapshots}.Create(raft.SnapshotVersionMax, r.LastIndex, r.LastTerm, configuration, 1, transport)
+	sink, err := aheadSnapshots{snapshots, r}.Create(raft.SnapshotVersionMax, r.LastIndex, r.LastTerm, configuration, 1, transport)
 	if err != nil {
 		return err
 	}
@@ -309,15 +310,14 @@ func (f *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 	if f.err != nil {
 		return nil, f.err
 	}
-	// After an interruption, reuse the cluster ID that the first attempt chose.
-	cluster := r.identity.Recovering
-	if node, member := f.state.Nodes[r.NodeID]; cluster == "" && member && node.Site != f.state.Sites.Primary {
-		cluster = peer.GenerationAt(f.state.ClusterID, time.Now()) // like a takeover, which may have been interrupted
-	} else if cluster == "" {
-		cluster = peer.NextGeneration(f.state.ClusterID)
+	node, member := f.state.Nodes[r.NodeID]
+	cluster, ahead := peer.NextGeneration(f.state.ClusterID), uint64(epochsAhead)
+	if r.identity.Takeover != "" || member && node.Site != f.state.Sites.Primary { // outrank a recovery at the primary site, which may be only cut off
+		cluster, ahead = peer.GenerationAt(f.state.ClusterID, time.Now()), 2*epochsAhead
 	}
+	cluster = cmp.Or(r.identity.Recovering, cluster) // after an interruption, reuse the ID that the first attempt chose
 	after, err := topology.Recover(f.state, topology.Recovery{
-		NodeID: r.NodeID, ClusterID: cluster, Epoch: r.LastIndex + epochsAhead, Who: r.cfg.Who, At: time.Now().UnixMilli(), Takeover: r.identity.Takeover != "",
+		NodeID: r.NodeID, ClusterID: cluster, Epoch: r.LastIndex + ahead, Who: r.cfg.Who, At: time.Now().UnixMilli(), Takeover: r.identity.Takeover != "",
 	})
 	if err != nil {
 		return nil, err
@@ -326,12 +326,15 @@ func (f *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 	return &pendingSnapshot{state: after, applied: after.Epoch, servers: []string{r.NodeID}}, nil
 }
 
-// aheadSnapshots adds epochsAhead to the index of each snapshot that is written.
-type aheadSnapshots struct{ raft.SnapshotStore }
+// aheadSnapshots gives the snapshot of a recovered state that state's epoch as its index.
+type aheadSnapshots struct {
+	raft.SnapshotStore
+	recovery *Recovery
+}
 
 // Create implements raft.SnapshotStore.
-func (s aheadSnapshots) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, t raft.Transport) (raft.SnapshotSink, error) {
-	return s.SnapshotStore.Create(version, index+epochsAhead, term, c, configIndex, t)
+func (s aheadSnapshots) Create(version raft.SnapshotVersion, _, term uint64, c raft.Configuration, configIndex uint64, t raft.Transport) (raft.SnapshotSink, error) {
+	return s.SnapshotStore.Create(version, s.recovery.After.Epoch, term, c, configIndex, t)
 }
 
 // dryLogs and drySnapshots pass reads through and discard writes.

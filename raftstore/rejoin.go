@@ -90,7 +90,7 @@ func (jn *joiner) rejoin(ctx context.Context) error {
 		}
 	}
 	if len(addrs) == 0 {
-		return fmt.Errorf("no member of its former cluster is reachable: %w", errors.Join(errs...))
+		return fmt.Errorf("no member of its former cluster is reachable; if one has another address, restart this node with --join and that address: %w", errors.Join(errs...))
 	}
 	if bound != "" && bound != newest && jn.raft.LastIndex() == 0 { // an earlier attempt reached the pre-recovery cluster
 		if err := jn.local.setCluster(newest, phaseJoining); err != nil {

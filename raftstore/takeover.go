@@ -212,10 +212,10 @@ func resume(cfg Config, id identity) error {
 	return errors.Join(r.Commit(), r.Close())
 }
 
-// callFormer contacts the nodes that a takeover has removed, until ctx is done. The handshake alone supersedes them, so an old
+// callFormer contacts the nodes in Sites.Former, until ctx is done. The handshake alone supersedes them, so an old
 // site stops serving as soon as the link returns.
 func (ld *leadership) callFormer(ctx context.Context) {
-	for len(ld.state().Sites.Former) > 0 { // only a takeover adds to the list, and it starts a new term
+	for len(ld.state().Sites.Former) > 0 { // only a recovery adds to the list, and it starts a new term
 		next := time.After(ld.cfg.ReconcileInterval)
 		var calls sync.WaitGroup
 		for _, node := range ld.state().Sites.Former {

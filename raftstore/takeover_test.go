@@ -30,7 +30,9 @@ func TestFormerNodeIsCalledWhileItStarts(t *testing.T) {
 	record := old.self
 	survivor.close()
 	old.close()
-	mustRecover(t, survivor)
+	if r := mustRecover(t, survivor); r.After.Epoch < 2*epochsAhead {
+		t.Errorf("got epoch %d, which a recovery at the primary site could exceed", r.After.Epoch)
+	}
 	survivor.cfg.Join = nil
 	survivor.open()
 

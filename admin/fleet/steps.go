@@ -22,7 +22,7 @@ import (
 func (t *term) execute(ctx context.Context, v View, c plan.Cluster, step plan.Step) error {
 	s := v.State
 	m, _ := s.Fleet.Server(step.Server)
-	if (step.Action == plan.Restart || step.Action == plan.Detach) && forked(s, m) && v.Health[m.Addr].State.Alive() {
+	if (step.Action == plan.Restart || step.Action == plan.Detach) && forked(s, m) && v.Health[m.Addr].State.Alive() && !v.orphaned(m) {
 		return postponed{errors.New("the former master has not been demoted yet")}
 	}
 	switch step.Action {

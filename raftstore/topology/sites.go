@@ -72,7 +72,7 @@ func (s *State) SiteOf(node string) string {
 // Awaits reports whether a node is no longer a member, but is expected to rejoin.
 func (s *State) Awaits(node string) bool { return s.Fleet.Awaits(node) || s.Sites.IsFormer(node) }
 
-// IsFormer reports whether a forced promotion has removed a node that has not rejoined yet.
+// IsFormer reports whether a node is in Former.
 func (s Sites) IsFormer(node string) bool { return s.formerAt(node) >= 0 }
 
 func (s Sites) formerAt(node string) int {
@@ -360,6 +360,13 @@ func (b MasterAdopt) apply(s *State, _ Command, index uint64) *Error {
 func (s *State) abandonOtherSites(c Command, index uint64) {
 	if t := s.Fleet.Task; t.Running() && t.Kind != TaskScale {
 		s.Fleet.Task, s.Fleet.Revision = t.Ended(JobCancelled, "a site was promoted"), index
+	}
+	for _, m := range s.Fleet.Servers { // the old site's leader may promote a server that is still empty as far as this state knows
+		g := s.Groups[m.Group]
+		if at := g.serverAt(m.Addr); m.Phase == ServerMember && g.Servers[at].Site != s.Sites.Primary && g.Servers[at].ReplID == "" {
+			m.Keep = true
+			s.Fleet.put(m)
+		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Groups)) {
 		g := s.Groups[id]

@@ -19,3 +19,13 @@ func TestSecondTakeoverStillAwaitsTheOldSite(t *testing.T) {
 		join("w2", "2")
 	}
 }
+
+func TestTakeoverKeepsTheDirectoryOfAServerThatWasSynchronizing(t *testing.T) {
+	s := mustApply(t, managedPair(t), NodeJoin{Node: Node{ID: "w1", Incarnation: "i", Addr: "w:1", PeerAddr: "w:2", Site: "west"}})
+	s = mustApply(t, s, ServerAttach{Group: 1, Server: Server{Addr: "w:3", Site: "west"}})
+	s = mustApply(t, s, SitePromote{Site: "west", Force: true})
+	s = mustApply(t, s, ManagedAdvance{ID: "b", To: ServerDetached})
+	if m, _ := s.Fleet.Server("b"); !m.Keep {
+		t.Errorf("got %+v, want its directory to be kept", m)
+	}
+}

@@ -162,10 +162,12 @@ func independentSite(s *topology.State, obstacles []Obstacle) string {
 	if site := s.Sites.FormerServing(); site != "" {
 		return site
 	}
-	standby := s.NodesAt(s.Sites.Standby)
-	missed := slices.DeleteFunc(slices.Clone(standby), func(id string) bool { return !slices.Contains(obstacles, unreachable(id)) })
-	if 2*len(missed) > len(standby) {
-		return s.Sites.Standby
+	for _, site := range s.SiteNames() { // a site that is cut off does not learn that it is no longer the standby
+		nodes := s.NodesAt(site)
+		missed := slices.DeleteFunc(slices.Clone(nodes), func(id string) bool { return !slices.Contains(obstacles, unreachable(id)) })
+		if site != s.Sites.Primary && 2*len(missed) > len(nodes) {
+			return site
+		}
 	}
 	return ""
 }

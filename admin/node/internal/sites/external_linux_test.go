@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -338,8 +339,21 @@ func TestPromotionAfterQuorumRecovery(t *testing.T) {
 	nodetest.WantText(t, codis(t, 0, last.Addr, "site promote west --force"), "move its clients")
 	nodetest.AwaitGet(t, last.Addr, "key", "kept")
 	nodetest.AwaitWarning(t, last.Addr, "site-abandoned", "e1", "still accept writes")
+	nodetest.Do(t, last.Addr, "CODIS.SECRET", "ROTATE", "cluster", "FORCE")
+	nodetest.WaitText(t, last.Addr, "CODIS.SECRETS", "FORCE does not skip site east")
+
+	// The old site has removed the standby's nodes meanwhile, so it needs an address.
+	nodetest.Must(t, last.Signal(syscall.SIGSTOP))
+	c.east.Start(t)
+	for _, p := range c.west {
+		nodetest.Retry(t, c.east.Addr, "CODIS.NODE", "REMOVE", p.ID, "FORCE")
+	}
+	nodetest.Must(t, last.Signal(syscall.SIGCONT))
+	nodetest.WantText(t, nodetest.WaitExit(t, c.east.Process), "start it with --join")
+	c.east.SetFlag("--join", last.Addr)
 	c.east.Start(t)
 	awaitSite(t, last.Addr, "east", "to rejoin", func(s admin.Site) bool { return s.Nodes == 1 })
+	nodetest.WaitText(t, last.Addr, "CODIS.HISTORY", "rotation of the cluster secret done")
 }
 
 func TestTakeoverRevertsACutoverToAGroupWithoutACopy(t *testing.T) {

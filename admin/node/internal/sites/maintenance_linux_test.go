@@ -3,6 +3,7 @@ package sites_test
 import (
 	"crypto/x509"
 	"net"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -49,7 +50,7 @@ func TestMaintenanceAtTwoSites(t *testing.T) {
 	w.run("east", "node undrain "+drained)
 	w.run("west", "secret rotate servers")
 
-	w.link.Delay(roundTrip)
+	w.link.Delay(roundTrip / 4)
 	w.run("east", "site promote west")
 	w.run("west", "site promote east") // before the old site's replicas have reconnected
 	w.wantLayout("east", "west")
@@ -61,19 +62,18 @@ func TestMaintenanceAtTwoSites(t *testing.T) {
 		return s.LagSeconds != nil && *s.LagSeconds+0.5 < time.Since(stopped).Seconds()
 	})
 
-	// A forced rotation skips neither the standby nor the old site, so the two can still authenticate each other.
+	// A forced rotation does not skip the other site, even if the standby is turned off. The old site abandons it when it rejoins.
 	heal := w.link.Cut()
-	for _, promoted := range []bool{false, true} {
-		addr, skipped := east[0], "site west"
-		if promoted {
-			w.run("west", "site promote west --force")
-			addr, skipped = west[0], "site east"
-		}
-		nodetest.Retry(t, addr, "CODIS.SECRET", "ROTATE", "cluster", "FORCE")
-		nodetest.WaitText(t, addr, "CODIS.SECRETS", "FORCE does not skip "+skipped)
-	}
+	w.run("east", "site standby none")
+	nodetest.Retry(t, east[0], "CODIS.SECRET", "ROTATE", "cluster", "FORCE")
+	nodetest.WaitText(t, east[0], "CODIS.SECRETS", "FORCE does not skip site west")
+	w.run("west", "site promote west --force")
 	heal()
 	w.wantLayout("west", "east")
-	nodetest.WaitText(t, west[0], "CODIS.HISTORY", "rotation of the cluster secret done")
+	for _, id := range w.at["east"] {
+		if got := nodetest.ReadFile(t, filepath.Join(w.Nodes[id].Dir, "secret")); got != w.Nodes[id].Flag("--secret") {
+			t.Errorf("node %s has kept a secret that the cluster does not know", id)
+		}
+	}
 	load.Verify(east[1])
 }
