@@ -1,8 +1,10 @@
 package wire
 
 import (
+	"maps"
 	"net"
 	"os"
+	"slices"
 	"strconv"
 )
 
@@ -13,7 +15,7 @@ func openerOf(c *net.TCPConn, processes map[int]string) string {
 		return ""
 	}
 	want := "socket:[" + inode + "]"
-	for pid, name := range processes {
+	for _, pid := range slices.Sorted(maps.Keys(processes)) { // nodes open most connections, and usually start before their servers
 		dir := "/proc/" + strconv.Itoa(pid) + "/fd"
 		d, err := os.Open(dir)
 		if err != nil {
@@ -21,9 +23,9 @@ func openerOf(c *net.TCPConn, processes map[int]string) string {
 		}
 		files, _ := d.Readdirnames(-1) // use what could be read
 		d.Close()
-		for _, file := range files {
+		for _, file := range slices.Backward(files) {
 			if link, err := os.Readlink(dir + "/" + file); err == nil && link == want {
-				return name
+				return processes[pid]
 			}
 		}
 	}
