@@ -95,6 +95,8 @@ type Controller struct {
 	reports atomic.Pointer[reports]
 	// turn holds a value while a remote replica is in a full synchronization.
 	turn chan struct{}
+	// handOvers holds a value for each switchover to the primary site that is in progress.
+	handOvers chan struct{}
 }
 
 // reports holds the information that the nodes send with their lease renewals. All groups share one snapshot.
@@ -116,7 +118,10 @@ func New(cfg Config) (*Controller, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	return &Controller{begun: make(chan struct{}), turn: make(chan struct{}, 1), cfg: cfg, store: cfg.Store, log: cfg.Logger.With("component", "failover")}, nil
+	return &Controller{
+		begun: make(chan struct{}), turn: make(chan struct{}, 1), handOvers: make(chan struct{}, maxHandOvers),
+		cfg: cfg, store: cfg.Store, log: cfg.Logger.With("component", "failover"),
+	}, nil
 }
 
 // Run reconciles the groups until ctx is done, and waits for its steps to finish. Call it on the leader. It is safe on a deposed

@@ -94,6 +94,21 @@ func (r *reconciler) adoptMaster(ctx context.Context, _ action) error {
 	return r.commit(ctx, topology.MasterAdopt{Group: r.group})
 }
 
+// maxHandOvers is how many groups switch over to the primary site concurrently. Each makes every node reconnect, and a burst of them
+// would prolong all pauses.
+const maxHandOvers = 4
+
+// handOverGroup is switchOver within maxHandOvers. It does not wait for its turn, since that would block the group's failover.
+func (r *reconciler) handOverGroup(ctx context.Context, a action) error {
+	select {
+	case r.c.handOvers <- struct{}{}:
+		defer func() { <-r.c.handOvers }()
+		return r.switchOver(ctx, a)
+	default:
+		return tasks.ErrStale
+	}
+}
+
 // switchOver starts a switchover and executes it.
 func (r *reconciler) switchOver(ctx context.Context, a action) error {
 	s := r.c.store.State()

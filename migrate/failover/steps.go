@@ -75,7 +75,7 @@ var steps = [...]struct {
 	stepIdentify:  {"identify a server's data", (*reconciler).inspectIdentity},
 	stepConnect:   {"connect a remote replica", (*reconciler).connectRemote},
 	stepLock:      {"guard a remote replica", (*reconciler).lockReplica},
-	stepHandOver:  {"switch over to the primary site", (*reconciler).switchOver},
+	stepHandOver:  {"switch over to the primary site", (*reconciler).handOverGroup},
 	stepTakeOver:  {"take over from a lost site", (*reconciler).takeOverGroup},
 	stepAdopt:     {"keep a returned master", (*reconciler).adoptMaster},
 }

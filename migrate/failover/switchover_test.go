@@ -88,7 +88,15 @@ func TestSlowSwitchoverToAnotherSiteNeedsNoFullSynchronization(t *testing.T) {
 	c.memory.mu.Lock()
 	c.memory.confirm = func() error { time.Sleep(1200 * time.Millisecond); return nil } // delays every role change past the next PING
 	c.memory.mu.Unlock()
+	for range maxHandOvers {
+		c.control.handOvers <- struct{}{}
+	}
 	c.Must(topology.SitePromote{Site: "west"})
+	r := c.control.reconcilerOf(1)
+	if err := r.handOverGroup(t.Context(), action{epoch: c.group().Epoch, addr: c.group().Servers[2].Addr}); c.group().Site() == "west" {
+		t.Fatalf("got %v, want the switchover to wait for its turn", err)
+	}
+	<-c.control.handOvers
 	g := c.wait("the switchover", func(g topology.Group) bool { return g.Site() == "west" })
 	for _, s := range c.others() {
 		c.waitFollows(s.Addr)
