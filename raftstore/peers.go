@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"time"
 
 	"codis/raftstore/peer"
 	"codis/raftstore/topology"
@@ -24,7 +25,7 @@ type peerClient struct {
 	addresses *addresses
 	contacts  contacts
 	idle      idleConns
-	// timedOut holds the IDs of the nodes whose last dial has timed out. The value is true while redial is running.
+	// timedOut holds, by node ID, when a dial to a node at another site timed out, until a later one succeeds.
 	timedOut sync.Map
 }
 
@@ -132,7 +133,7 @@ func (pc *peerClient) dial(ctx context.Context, id string, kind peer.Kind) (net.
 	if err == nil {
 		pc.timedOut.Delete(id)
 	} else if cause := errors.Join(err, ctx.Err()); errors.Is(cause, context.DeadlineExceeded) || errors.Is(cause, os.ErrDeadlineExceeded) {
-		pc.timedOut.LoadOrStore(id, false)
+		pc.redial(id)
 	}
 	if errors.Is(err, peer.ErrRecovered) && !pc.local.supersede() {
 		pc.local.leave(ErrLeftBehind)
@@ -143,15 +144,37 @@ func (pc *peerClient) dial(ctx context.Context, id string, kind peer.Kind) (net.
 	return c, err
 }
 
-// redial checks in the background whether a node in timedOut is back, unless a check is in progress.
+// redial adds a node at another site to timedOut, and dials it in the background until it is back.
 func (pc *peerClient) redial(id string) {
-	if pc.timedOut.CompareAndSwap(id, false, true) {
-		pc.spawn(func() {
-			defer pc.timedOut.CompareAndSwap(id, true, false)
-			pc.statuses(pc.ctx, []string{id}, nil)
-		})
+	remote := func() bool {
+		nodes := pc.state().Nodes
+		n, member := nodes[id]
+		return member && n.Site != nodes[pc.self.ID].Site
 	}
+	since := time.Now()
+	if !remote() {
+		return
+	}
+	if _, known := pc.timedOut.LoadOrStore(id, since); known {
+		return
+	}
+	pc.spawn(func() {
+		defer pc.timedOut.CompareAndDelete(id, since)
+		for {
+			select {
+			case <-time.After(redialInterval):
+			case <-pc.ctx.Done():
+				return
+			}
+			if current, _ := pc.timedOut.Load(id); current != since || !remote() {
+				return
+			}
+			pc.statuses(pc.ctx, []string{id}, nil)
+		}
+	})
 }
+
+const redialInterval = 500 * time.Millisecond
 
 func (pc *peerClient) dialByID(ctx context.Context, id string, kind peer.Kind) (net.Conn, error) {
 	if id == pc.self.ID {

@@ -171,18 +171,13 @@ func (s *Store) queryNodes(ctx context.Context, call func(context.Context, strin
 		defer cancel()
 		replies := make(chan []byte)
 		missing := 0
-		nodes, args := s.state().Nodes, append([]string{"ASK"}, query...)
-		for id, node := range nodes {
-			if id == s.self.ID {
-				continue
-			}
-			if _, cut := s.peers.timedOut.Load(id); cut && node.Site != nodes[s.self.ID].Site {
-				s.peers.redial(id) // clients must not wait for a dead link
+		for id := range s.state().Nodes {
+			if _, cut := s.peers.timedOut.Load(id); cut || id == s.self.ID { // clients must not wait for a dead link
 				continue
 			}
 			missing++
 			queries.Go(func() {
-				reply, _ := call(ctx, id, args...) // nil on failure
+				reply, _ := call(ctx, id, append([]string{"ASK"}, query...)...) // nil on failure
 				select {
 				case replies <- reply:
 				case <-ctx.Done():

@@ -81,5 +81,8 @@ func TestQueriesDoNotWaitForASiteThatIsCutOff(t *testing.T) {
 	}
 	hung.Close()
 	learner.open().SetNodeHandler(func([][]byte) []byte { return []byte("reply") })
-	resptest.WaitFor(t, "a reply", func() bool { replies, _ := ask(testTimeout); return len(replies) == 1 })
+	resptest.WaitFor(t, "the node to be redialed", func() bool { _, cut := leader.peers.timedOut.Load("w1"); return !cut })
+	if replies, err := ask(testTimeout); len(replies) != 1 {
+		t.Errorf("got %q and %v, want the reply", replies, err)
+	}
 }
