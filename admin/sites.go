@@ -324,6 +324,9 @@ func (o *Ops) takeOver(ctx context.Context, who Caller, obs warning.Observation,
 			done.addf("site %s is already the primary site", name)
 			return done, nil
 		}
+		if s.Sites.Primary != name && len(s.NodesAt(s.Sites.Primary)) == 0 {
+			done.addf("warning: the recovered slot table may predate migrations; run CODIS.FSCK before any new job, and rescue the keys that it finds")
+		}
 		if site := s.Sites.FormerServing(); site != "" {
 			done.addf(moveClients, site)
 		}

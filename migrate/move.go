@@ -119,6 +119,9 @@ func (b *batch) execute(ctx context.Context, s *topology.State, unfollowed bool)
 	}
 	b.c.progressOf(b.job).postponed.remove(&b.slots)
 	if c := b.claims; c != nil {
+		if now, _ := b.c.store.State().Jobs[b.job].Batch(b.epoch); now.Unconfirmed != nil {
+			return tasks.ErrStale // a takeover may undo the switch, and then needs the claims; the cleanUp task finishes the batch
+		}
 		c.mu.Lock()
 		err := b.dropReserved(ctx, c.target, b.task)
 		if c.mu.Unlock(); err != nil {

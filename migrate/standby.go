@@ -40,8 +40,8 @@ func (r *run) awaitStandby(ctx context.Context, t task, epoch uint64) error {
 			if skip || r.c.cfg.StoredAt(ctx, site, b.Confirmed) {
 				return nil
 			}
-		case s.Abandons(s.Groups[t.to]) && !j.SkipStandby:
-			site, missing = s.Sites.Primary, fmt.Sprint("a master for group ", t.to) // its promotion decides whether the switch stands
+		case s.Groups[t.to].Site() != s.Sites.Primary && !j.SkipStandby:
+			site, missing = s.Sites.Primary, fmt.Sprint("a master for group ", t.to) // if that takes a forced promotion, the switch may not stand
 		case skip || replicatedTo(ctx, s, t.to, site, &goal):
 			if _, err := r.c.propose(ctx, topology.SlotsConfirm{Job: t.job, Epoch: epoch}); err != nil {
 				return stale(err)

@@ -148,7 +148,7 @@ func (r *reconciler) takeOverGroup(ctx context.Context, a action) error {
 	}
 	a.addr, a.reason = best.addr, fmt.Sprintf("site %s was promoted by force", s.Sites.Primary)
 	if best.mirrors(v.copies[g.Master]) && r.state().failure == "" {
-		return r.switchOver(ctx, a)
+		return r.handOverGroup(ctx, a)
 	}
 	if err := v.check(Step{Action: StepPromote, Addr: a.addr, Force: true}).Refusal; err != nil {
 		return err

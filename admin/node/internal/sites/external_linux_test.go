@@ -14,6 +14,9 @@ import (
 	"codis/admin/config"
 	"codis/admin/node"
 	"codis/admin/node/internal/nodetest"
+	"codis/migrate/fence"
+	"codis/migrate/position"
+	"codis/raftstore/topology"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 	"codis/testdata/lab"
@@ -336,7 +339,7 @@ func TestPromotionAfterQuorumRecovery(t *testing.T) {
 	last.Start(t)
 	last.WaitLease(t)
 	nodetest.AwaitWarning(t, last.Addr, "site-unreachable", "still has masters", "PROMOTE west FORCE")
-	nodetest.WantText(t, codis(t, 0, last.Addr, "site promote west --force"), "move its clients")
+	nodetest.WantText(t, codis(t, 0, last.Addr, "site promote west --force"), "move its clients", "may predate migrations")
 	nodetest.AwaitGet(t, last.Addr, "key", "kept")
 	nodetest.AwaitWarning(t, last.Addr, "site-abandoned", "e1", "still accept writes")
 	nodetest.Do(t, last.Addr, "CODIS.SECRET", "ROTATE", "cluster", "FORCE")
@@ -384,7 +387,8 @@ func TestMasterThatServesAfterATakeoverIsNotAbandonedLater(t *testing.T) {
 	c.awaitReplicated()
 	c.standby[0].Kill()
 	c.east.Kill()
-	nodetest.Do(t, west, "FLUSHALL")
+	origin, _ := position.ParseLabel(c.masters[1].Do(t, "GET", fence.HeartbeatKey))
+	c.masters[1].Do(t, "SET", fence.HeartbeatKey, position.Label(origin, 0)) // as a node does after FLUSHALL
 	flushed := time.Now()
 	awaitSite(t, west, "west", "to probe the flushed replica", func(s admin.Site) bool { return s.Groups[1].LagSeconds == nil || time.Since(flushed) > 2*time.Second })
 	nodetest.WantText(t, codis(t, 1, west, "site promote west --force"), "group 1 stays unavailable", "group 2 loses any writes after", "not every group has a master")
@@ -398,4 +402,27 @@ func TestMasterThatServesAfterATakeoverIsNotAbandonedLater(t *testing.T) {
 	c.masters[0].Restart(t)
 	awaitSite(t, west, "west", "to have both masters", func(s admin.Site) bool { return s.Masters == 2 })
 	wantFilled(t, west, 200)
+}
+
+// The standby's servers receive a rule job's whole batch, but its node only the start.
+func TestTakeoverRepeatsARuleJobWhoseSwitchItHasMissed(t *testing.T) {
+	t.Parallel()
+	c := newPair(t, 2, 1, nil)
+	east, west := c.east.Addr, c.west[0]
+	nodetest.FillKeys(t, east, 500)
+	nodetest.Do(t, east, "CODIS.CONFIG", "SET", "migrate-keys-per-second", "10")
+	nodetest.Do(t, east, "CODIS.COLOCATE", "ADD", "all", "PREFIX", "key:")
+	job := int64(read[[]admin.Job](t, east, "CODIS.JOBS")[0].ID)
+	nodetest.WaitJob(t, west.Addr, job, "to copy", func(j nodetest.JobStatus) bool { return j.In(topology.JobRunning, topology.BatchMigrating) })
+	c.awaitReplicated()
+	west.Stop(nodetest.Within(t, nodetest.Timeout))
+	nodetest.Do(t, east, "CODIS.CONFIG", "SET", "migrate-keys-per-second", "0")
+	nodetest.WaitJob(t, east, job, "to wait", func(j nodetest.JobStatus) bool { return strings.Contains(j.Reason, "does not have the new slot table") })
+	c.destroyEast()
+	west.Start(t)
+	west.WaitReady(t)
+	codis(t, 0, west.Addr, "site promote west --force")
+	nodetest.Do(t, west.Addr, "CODIS.CONFIG", "SET", "migrate-keys-per-second", "0")
+	nodetest.WaitDone(t, west.Addr, job)
+	wantFilled(t, west.Addr, 500)
 }
