@@ -10,10 +10,12 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	ucli "github.com/urfave/cli/v2"
 
+	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
 
@@ -214,5 +216,22 @@ func TestUnexpectedReplies(t *testing.T) {
 				t.Errorf("%s with %q: neither output nor error", line, reply)
 			}
 		}
+	}
+}
+
+// A forced promotion restarts the node just after its reply.
+func TestFollowingSurvivesTheRestartOfItsNode(t *testing.T) {
+	var polls atomic.Int64
+	addr := resptest.StartFake(t, "", func(cmd string) string {
+		text := `{"site":"west"}`
+		if strings.Contains(cmd, "CODIS.SITES") {
+			if text = `{"live":true,"sites":[{"name":"west","role":"primary"}]}`; polls.Add(1) == 1 {
+				return resptest.HangUp
+			}
+		}
+		return string(resp.AppendBulkString(nil, text))
+	}).Addr
+	if r := run(t, "", "site", "promote", "west", "--force", "--addr", addr); r.code != 0 || polls.Load() != 2 {
+		t.Errorf("got %d %q after %d polls", r.code, r.err, polls.Load())
 	}
 }

@@ -21,7 +21,11 @@ func poll[T any](s *session, command string, check func(T) (lines []string, done
 	op, _, _ := admin.Find(operations(), []string{command})
 	var shown []string
 	var last string
-	for replied := (time.Time{}); ; time.Sleep(followInterval) {
+	var replied time.Time
+	if s.client != nil { // the node has just accepted the change, which may restart it
+		replied = time.Now()
+	}
+	for ; ; time.Sleep(followInterval) {
 		var result T
 		text, err := s.queryJSON(op, []string{command}, &result)
 		switch {
