@@ -27,7 +27,6 @@ func (d *decision) maintainRoles() {
 	if m.Failures == 0 && (d.g.Promoted != 0 || hasHeartbeat(d.s, d.g) || d.s.Format >= topology.IdentityFormat) {
 		d.add(action{step: stepHeartbeat, addr: d.g.Master, input: d.membership()}) // also needs no fresh probe
 	}
-	d.repoint()
 	if !m.At.After(d.o.since) || !m.State.Alive() || m.State == probe.StateDenied || m.State == probe.StateBusy || m.State == probe.StateLoading {
 		return
 	}
@@ -46,21 +45,6 @@ func (d *decision) maintainRoles() {
 	for _, server := range d.g.Servers {
 		if h := d.o.seen[server.Addr]; server.Addr != d.g.Master && h.At.After(d.o.since) &&
 			(h.State == probe.StateUp || h.State == probe.StateSyncing) && h.RunID != "" {
-			d.maintainReplica(h)
-		}
-	}
-}
-
-// repoint plans to move the local replicas to a master that this leader has just promoted. Under durability-replicas, writes are
-// waiting for them, so it uses the probes that maintainRoles still ignores. The step queries the servers itself.
-func (d *decision) repoint() {
-	if d.g.Promoted == 0 || d.o.resultEpoch != d.g.Promoted {
-		return
-	}
-	for _, server := range d.g.Local().Servers {
-		h := d.o.seen[server.Addr]
-		probed := h.At.After(d.o.since) && d.master.At.After(d.o.since)
-		if !probed && server.Addr != d.g.Master && h.State == probe.StateUp && h.MasterAddr != d.g.Master && indexOf(d.g, h.MasterAddr) >= 0 {
 			d.maintainReplica(h)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"codis/migrate/fence"
+	"codis/migrate/probe"
 	"codis/migrate/redis"
 	"codis/migrate/tasks"
 	"codis/raftstore/topology"
@@ -429,6 +430,15 @@ func (t *promoting) epochAt(ctx context.Context, c *resp.Client) (uint64, error)
 func (t *promoting) finish(ctx context.Context, diverged bool) {
 	ctx, cancel := context.WithTimeout(ctx, 2*t.run.c.cfg.StepTimeout)
 	defer cancel()
+	var replicas sync.WaitGroup
+	s, seen := t.run.c.store.State(), t.run.c.cfg.Watcher.Snapshot()
+	if g := s.Groups[t.g.ID]; g.Promoted == t.Epoch && t.From != t.To && s.Settings.Int("durability-replicas") > 0 {
+		for _, server := range g.Local().Servers {
+			if h := seen[server.Addr]; server.Addr != t.From && server.Addr != t.To && h.State == probe.StateUp && h.MasterAddr == t.From && forkOf(g, h.Addr) == nil {
+				replicas.Go(func() { t.run.repoint(ctx, s, g, h) })
+			}
+		}
+	}
 	if t.Kind == topology.PromotionSwitchover && t.old != nil && !diverged {
 		// Demote the old master immediately: as long as its stream has not grown, a partial resynchronization is enough. A diverged
 		// master is left to makeFollow, which needs the master role to count the lost writes.
@@ -438,6 +448,7 @@ func (t *promoting) finish(ctx context.Context, diverged bool) {
 			t.run.c.log.Warn("cannot demote the old master yet", "group", t.g.ID, "server", t.From, "error", err)
 		}
 	}
+	replicas.Wait()
 	var addrs []string
 	for _, server := range t.g.Servers {
 		addrs = append(addrs, server.Addr)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"time"
 
 	"codis/migrate/internal/safety"
@@ -276,6 +277,30 @@ func (r *reconciler) makeFollow(ctx context.Context, a action) error {
 		r.noteOnce(ctx, a.addr, slog.LevelWarn, fmt.Sprintf("server %s reconfigured as a replica of %s: %s", a.addr, g.Master, a.reason))
 	}
 	return nil
+}
+
+// repoint moves a replica to a master that has just been promoted, if it needs no kept copy. Durable writes are waiting for it, so
+// it awaits no probe and prepares concurrently. makeFollow handles a replica that it leaves alone.
+func (r *reconciler) repoint(ctx context.Context, s *topology.State, g topology.Group, h probe.Health) {
+	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
+	defer cancel()
+	var prepare sync.WaitGroup
+	var admitted bool
+	var login topology.Credentials
+	prepare.Go(func() { admitted = r.mayConnect(ctx, s, g, h) })
+	prepare.Go(func() { login = r.login(ctx, s, g) })
+	runID := ""
+	c, err := redis.Dial(ctx, redis.TargetFor(s, g.ID, h.Addr))
+	if err == nil {
+		defer c.Close()
+		runID, err = redis.AskRunID(ctx, c)
+	}
+	if prepare.Wait(); err != nil || !admitted || runID != h.RunID || runID == masterProcess(g).runID {
+		return
+	}
+	if r.replicateFrom(ctx, c, g.ID, redis.TargetFor(s, g.ID, g.Master), login, g.Epoch) == nil {
+		r.c.log.Info("reconfigured a server as a replica", "group", g.ID, "server", h.Addr, "master", g.Master, "reason", "durable writes need it")
+	}
 }
 
 // awaitsLeader reports whether a server is merely waiting for the leader's permission to replicate. Managed servers always start

@@ -2,11 +2,13 @@ package failover
 
 import (
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"codis/migrate/probe"
+	"codis/migrate/probe/probetest"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
@@ -61,10 +63,20 @@ func (w *frozenWatcher) Snapshot() map[string]probe.Health {
 func TestReplicasAreRepointedBeforeTheNextProbe(t *testing.T) {
 	t.Parallel()
 	w := &frozenWatcher{}
-	c := newCluster(t, clusterSpec{replicas: 2, config: func(cfg *Config) { w.Watcher, cfg.Watcher = cfg.Watcher, w }})
+	c := newCluster(t, clusterSpec{replicas: 2, settings: []string{"durability-replicas", "1"}, config: func(cfg *Config) { w.Watcher, cfg.Watcher = cfg.Watcher, w }})
 	c.caughtUp()
 	to, other := c.others()[0], c.others()[1]
+	probetest.Wait(t, c.prober, other.Addr, "its link", func(h probe.Health) bool { return h.LinkUp })
 	w.frozen.Store(new(c.prober.Snapshot()))
+	c.memory.mu.Lock()
+	var once sync.Once
+	c.memory.confirm = func() error { // the former master leaves before any replica has moved
+		if c.group().Master == to.Addr && len(c.group().Servers) == 3 {
+			once.Do(func() { c.Must(topology.ServerDetach{Group: 1, Addr: c.first.Addr}) })
+		}
+		return nil
+	}
+	c.memory.mu.Unlock()
 	c.mustPromote(Promote{Group: 1, Addr: to.Addr})
 	c.wait("the other replica", func(topology.Group) bool {
 		f := mustInspect(t, targetOf(other))
