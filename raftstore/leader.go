@@ -20,6 +20,9 @@ import (
 // leadership owns the work of the leader: leases, barriers, membership changes and format upgrades.
 type leadership struct {
 	*core
+	// failedTransfers holds, by node ID, when the last transfer of leadership to it failed, in Unix milliseconds.
+	failedTransfers sync.Map
+
 	local    *localNode
 	events   *raftEvents
 	peers    *peerClient
@@ -238,6 +241,9 @@ func (ld *leadership) confirm(ctx context.Context) error {
 	return leases.check()
 }
 
+// errNotCaughtUp is returned for a repeated transfer to a node that is still behind.
+var errNotCaughtUp = errors.New("stored no entry since the last transfer to it failed; retry when it has caught up")
+
 // errNoOtherVoter is returned when no other voter could lead.
 var errNoOtherVoter = errors.New("no other voter")
 
@@ -287,6 +293,11 @@ func (ld *leadership) handOver(ctx context.Context, id string) error {
 	if ld.state().Voters() < 2 {
 		return errNoOtherVoter
 	}
+	// A transfer that has timed out leaves a request in the queue of the node's replication. A second one would block on that queue, and
+	// if the term ended meanwhile, Raft would refuse all entries until this process restarts.
+	if failed, ok := ld.failedTransfers.Load(id); ok && ld.peers.contacts.appended(id) <= failed.(int64) {
+		return fmt.Errorf("node %s has %w", id, errNotCaughtUp)
+	}
 	ctx, cancel := context.WithTimeout(ctx, 2*ld.cfg.ElectionTimeout+time.Second)
 	defer cancel()
 	var future raft.Future
@@ -296,6 +307,9 @@ func (ld *leadership) handOver(ctx context.Context, id string) error {
 		future = ld.raft.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(id))
 	}
 	if err := ld.await(ctx, future); err != nil {
+		if id != "" {
+			ld.failedTransfers.Store(id, time.Now().UnixMilli())
+		}
 		return err
 	}
 	// Wait until the new leader is known. Until then, forwarded commands would loop back to this node.

@@ -3,6 +3,7 @@ package raftstore
 import (
 	"bytes"
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"slices"
@@ -85,4 +86,20 @@ func TestQueriesDoNotWaitForASiteThatIsCutOff(t *testing.T) {
 	if replies, err := ask(testTimeout); len(replies) != 1 {
 		t.Errorf("got %q and %v, want the reply", replies, err)
 	}
+}
+
+func TestTransferIsRepeatedOnlyAfterItsTargetHasCaughtUp(t *testing.T) {
+	t.Parallel()
+	_, leader, dead := withDeadFollower(t, 3)
+	mustPropose(t, leader, group(1))
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	if err := leader.leadership.handOver(ctx, dead.cfg.ID); err == nil {
+		t.Fatal("a dead node became the leader")
+	}
+	if err := leader.leadership.handOver(t.Context(), dead.cfg.ID); !errors.Is(err, errNotCaughtUp) {
+		t.Fatalf("got %v, want a refusal", err)
+	}
+	dead.open()
+	resptest.WaitFor(t, "the transfer", func() bool { _ = leader.leadership.handOver(t.Context(), dead.cfg.ID); return dead.isLeader() })
 }
