@@ -110,6 +110,7 @@ func TestRunbook(t *testing.T) {
 	if kept := nodetest.KeptCopies(t, west[0]); len(kept) == 0 {
 		t.Error("the old site's unreplicated writes were not kept")
 	}
+	nodetest.WantText(t, r.do("west", "history"), "group")
 	w.run("west", "fsck --repair")
 	r.do("west", "fsck")
 	w.run("west", "site promote east")
