@@ -109,17 +109,17 @@ func inspectCopy(ctx context.Context, s *topology.State, g topology.Group, addr 
 		if replies, err = c.Pipeline(ctx, []string{"INFO"}, []string{"GET", fence.GroupKey}, []string{"GET", fence.HeartbeatKey}); err != nil {
 			return err
 		}
-		return cmp.Or(replies[0].Err(), replies[1].Err(), replies[2].Err())
+		_, groupErr := redis.ReadReserved(replies[1])
+		_, heartbeatErr := redis.ReadReserved(replies[2])
+		return cmp.Or(replies[0].Err(), groupErr, heartbeatErr)
 	})
 	se := (*resp.ServerError)(nil)
 	if err != nil && (!errors.As(err, &se) || replies[0].Err() != nil || se.Code != "LOADING" && se.Code != "NOPERM") {
 		return dataCopy{member: member{addr: t.Addr, err: redis.Explain(t.Addr, err)}}
 	}
 	promoted, _ := redis.ReadEpoch(replies[1]) // an unreadable key is treated as missing
-	info, stored := resp.ParseInfo(replies[0].Text()), ""
-	if replies[2].Err() == nil {
-		stored = replies[2].Text()
-	}
+	stored, _ := redis.ReadReserved(replies[2])
+	info := resp.ParseInfo(replies[0].Text())
 	found := newCopy(s, g, redis.ParseFacts(addr, info), info, reserved{promoted: promoted, heartbeat: stored})
 	if found.readable() && found.runID != g.Servers[indexOf(g, addr)].RunID {
 		found.foreign = foreignData(s, g, found, func() (owners map[int]int) {

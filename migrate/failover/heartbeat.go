@@ -20,7 +20,8 @@ import (
 // setHeartbeat is a compare-and-set script that replaces ARGV[1] with ARGV[2], so that a delayed heartbeat cannot overwrite a later
 // one. See setKey for why it starts with PERSIST.
 const setHeartbeat = `redis.call('PERSIST',KEYS[1])
-if (redis.call('GET',KEYS[1]) or '')~=ARGV[1] then return 0 end
+local old=redis.pcall('GET',KEYS[1])
+if (type(old)=='string' and old or '')~=ARGV[1] then return 0 end
 redis.call('SET',KEYS[1],ARGV[2])
 return 1`
 
@@ -58,8 +59,8 @@ type heartbeatWriter struct {
 }
 
 // writeHeartbeat writes the group key and the heartbeat on a group's master. Both are rewritten regularly, because FLUSHALL and
-// eviction delete them and min-replicas-to-write can reject them. Only the recorded process is written to: on a restarted server,
-// these keys would make old data look current.
+// eviction delete them, scripts can alter them, and min-replicas-to-write can reject them. Only the recorded process is written to:
+// on a restarted server, these keys would make old data look current.
 func (r *reconciler) writeHeartbeat(ctx context.Context, a action) error {
 	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
@@ -119,11 +120,12 @@ func (r *reconciler) writeOnce(ctx context.Context, m *heartbeatWriter, s *topol
 	seen := r.c.cfg.Watcher.Snapshot()
 	infos := m.sampleReplicas(ctx, s, g, seen) // sample replicas first, so that none is ahead of the master's sample
 	master, recorded := redis.TargetFor(s, g.ID, g.Master), g.Servers[indexOf(g, g.Master)]
-	replies, err := m.send(ctx, master, []string{"INFO"}, []string{"GET", fence.HeartbeatKey}, commandStats)
+	replies, err := m.send(ctx, master, []string{"INFO"}, []string{"GET", fence.HeartbeatKey}, commandStats, []string{"GET", fence.GroupKey})
 	if err != nil {
 		return false, err
 	}
-	info, stored := resp.ParseInfo(replies[0].Text()), replies[1].Text()
+	info := resp.ParseInfo(replies[0].Text())
+	stored, _ := redis.ReadReserved(replies[1]) // send has checked it
 	if info["run_id"] != recorded.RunID || info["role"] != "master" || info["master_replid"] != recorded.ReplID {
 		return false, nil
 	}
@@ -131,7 +133,11 @@ func (r *reconciler) writeOnce(ctx context.Context, m *heartbeatWriter, s *topol
 		r.renewGuard()
 	}
 	if g.Promoted != 0 {
-		if _, err := m.send(ctx, master, []string{"EVAL", setKey, "1", fence.GroupKey, strconv.FormatUint(g.Promoted, 10)}); err != nil {
+		repair := []string{"EVAL", setKey, "1", fence.GroupKey, strconv.FormatUint(g.Promoted, 10), "0"}
+		if epoch, _ := redis.ReadEpoch(replies[3]); epoch > g.Epoch && r.isTampered(ctx, m.conns[g.Master], epoch) {
+			repair[5] = strconv.FormatUint(epoch, 10)
+		}
+		if _, err := m.send(ctx, master, repair); err != nil {
 			return false, err
 		}
 	}
@@ -158,7 +164,10 @@ func (r *reconciler) writeOnce(ctx context.Context, m *heartbeatWriter, s *topol
 		previous = nil
 	}
 	if previous != nil && previous.Epoch > h.Epoch {
-		return true, nil // written by a newer leader
+		if r.unchanged(action{epoch: g.Epoch})(ctx) != nil {
+			return true, nil // written by a newer leader
+		}
+		previous = nil // altered by a script
 	}
 	if labelling { // older nodes would miscalculate the heartbeat's size
 		h.Origin, h.At, h.Past = s.Label(g.ID), time.Now().UnixMilli(), previous.Continue(h.ReplID)
@@ -252,7 +261,7 @@ func (m *heartbeatWriter) send(ctx context.Context, t redis.Target, cmds ...[]st
 		return nil, err
 	}
 	for i, reply := range replies {
-		if err := reply.Err(); err != nil {
+		if _, err := redis.ReadReserved(reply); err != nil {
 			return nil, fmt.Errorf("%s: %w", cmds[i][0], err)
 		}
 	}

@@ -269,7 +269,7 @@ func TestForgetPromotionWhenFull(t *testing.T) {
 // TestOtherClustersEpoch checks that only FORCE overrides another cluster's epoch, and that the errors name the commands to run.
 func TestOtherClustersEpoch(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, clusterSpec{replicas: 1})
+	c := newCluster(t, clusterSpec{replicas: 1, settings: noFailover})
 	replica := c.others()[0]
 	c.first.Do(t, "SET", fence.GroupKey, "4000000")
 	resptest.WaitFor(t, "the replica's key", func() bool { return replica.Do(t, "GET", fence.GroupKey) == "4000000" })
@@ -281,11 +281,14 @@ func TestOtherClustersEpoch(t *testing.T) {
 	if g := c.group(); g.Master != c.first.Addr {
 		t.Fatalf("%s is the master", g.Master)
 	}
+	save(t, c.first)
+	c.first.Kill()
 	c.mustPromote(Promote{Group: 1, Addr: replica.Addr, Force: true})
 	if g := c.group(); g.Master != replica.Addr || replica.Do(t, "GET", fence.GroupKey) != strconv.FormatUint(g.Promoted, 10) {
 		t.Errorf("group %+v, key %s", g, replica.Do(t, "GET", fence.GroupKey))
 	}
-	// The old master still has the other cluster's epoch.
+	// The old master still has the other cluster's epoch, and a replication ID that this cluster does not know.
+	c.first.Restart(t)
 	resptest.WaitFor(t, "advice", func() bool { return strings.Contains(c.history(), "CODIS.GROUP RESYNC 1 "+c.first.Addr) })
 	resptest.WaitFor(t, "the advice to work", func() bool { return c.control.Resync(t.Context(), Resync{Group: 1, Addr: c.first.Addr}) == nil })
 	c.waitFollows(c.first.Addr)

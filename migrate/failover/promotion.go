@@ -388,11 +388,15 @@ func (t *promoting) promote(ctx context.Context) error {
 	o := roleChange{epoch: t.Epoch, limit: t.raisedLimit()}
 	err := o.run(ctx, t.candidate)
 	var f *fenced
-	if !errors.As(err, &f) || !t.run.isForeignEpoch(ctx, f.stored) {
+	if !errors.As(err, &f) {
 		return err
 	}
-	if t.Force || t.Kind == topology.PromotionReplace {
-		t.run.c.log.Warn("overriding another cluster's epoch", "group", t.g.ID, "server", t.To, "epoch", f.stored)
+	tampered := t.run.isTampered(ctx, t.candidate, f.stored)
+	if !tampered && !t.run.isForeignEpoch(ctx, f.stored) {
+		return err
+	}
+	if tampered || t.Force || t.Kind == topology.PromotionReplace {
+		t.run.c.log.Warn("overriding an epoch that this cluster did not write", "group", t.g.ID, "server", t.To, "epoch", f.stored)
 		o.overrule = f.stored
 		return o.run(ctx, t.candidate)
 	}

@@ -30,8 +30,8 @@ type roleChange struct {
 	// confirm is called after WATCH and checks that this node is still the leader. It is required whenever data may be overwritten.
 	// If a later leader then promotes the server, the watched key changes and the transaction aborts.
 	confirm func(context.Context) error
-	// overrule is an epoch left in the group key by another cluster, which this promotion may overwrite; 0 if there is none. See
-	// promoting.promote.
+	// overrule is an epoch left in the group key by another cluster or a script, which this promotion may overwrite; 0 if there is
+	// none. See promoting.promote.
 	overrule uint64
 	// limit, if not nil, is the maxmemory in bytes to set together with the master role. 0 means no limit.
 	limit *int64
@@ -55,12 +55,12 @@ func (f *fenced) Error() string {
 
 func (f *fenced) Unwrap() error { return errFenced }
 
-// setKey is a script that sets the group key, KEYS[1], to the epoch ARGV[1] if the key is missing, is lower, or equals ARGV[2],
-// another cluster's epoch. It must be a script, because a replica refuses to queue a write in MULTI, even after REPLICAOF NO ONE.
+// setKey is a script that sets the group key, KEYS[1], to the epoch ARGV[1] if the key is missing, malformed or lower, or equals
+// ARGV[2], an overruled epoch. It must be a script, because a replica refuses to queue a write in MULTI, even after REPLICAOF NO ONE.
 // It starts with PERSIST, a write that is allowed above maxmemory, because Redis rejects none of a script's writes after the first.
 const setKey = `redis.call('PERSIST',KEYS[1])
-local e=redis.call('GET',KEYS[1])
-if e and e~=ARGV[2] and tonumber(e)>=tonumber(ARGV[1]) then return {ok='KEPT'} end
+local e=redis.pcall('GET',KEYS[1])
+if type(e)=='string' and #e<20 and e:find('^%d+$') and tonumber(e)~=tonumber(ARGV[2]) and tonumber(e)>=tonumber(ARGV[1]) then return {ok='KEPT'} end
 return redis.call('SET',KEYS[1],ARGV[1])`
 
 // run applies the role change. It needs exclusive use of the connection.
@@ -111,7 +111,7 @@ func (o roleChange) watch(ctx context.Context, c *resp.Client) error {
 	if err := replies[0].Err(); err != nil {
 		return redis.Explain(c.Addr(), err)
 	}
-	if err := replies[1].Err(); err != nil {
+	if _, err := redis.ReadReserved(replies[1]); err != nil {
 		return redis.Explain(c.Addr(), err)
 	}
 	stored, err := redis.ReadEpoch(replies[1])
@@ -307,4 +307,17 @@ func (r *reconciler) restoreMaster(ctx context.Context, a action) error {
 // writes the key, so once Confirm has returned, the state includes every epoch that this cluster could have written.
 func (r *reconciler) isForeignEpoch(ctx context.Context, epoch uint64) bool {
 	return r.c.store.Confirm(ctx) == nil && epoch > r.c.store.State().Epoch
+}
+
+// isTampered reports whether a script wrote the epoch in a server's group key. Every promotion changes the replication ID, so another
+// cluster cannot have promoted a server that still has a recorded ID, or that has been isolated since it started. Before the group's
+// first promotion, the key can only have come with imported data.
+func (r *reconciler) isTampered(ctx context.Context, c *resp.Client, epoch uint64) bool {
+	now, err := redis.AskReplication(ctx, c)
+	if err != nil || r.c.store.Confirm(ctx) != nil {
+		return false
+	}
+	g := r.c.store.State().Groups[r.group]
+	recorded := slices.ContainsFunc(g.Servers, func(v topology.Server) bool { return v.ReplID == now.ReplID })
+	return g.Promoted != 0 && epoch > g.Epoch && (recorded || now.Role == redis.RoleReplica && now.NeverUp)
 }

@@ -149,19 +149,27 @@ func queryMaster(ctx context.Context, t Target, f *Facts) {
 	f.MasterRunID, f.MasterRole = master.RunID, master.Role
 }
 
-// ReadEpoch parses the value of fence.GroupKey. It returns 0 if the key does not exist or a disconnected replica refuses to serve
-// it.
+// ReadEpoch parses the value of fence.GroupKey. It returns 0 if the key is missing or malformed, or if a disconnected replica refuses
+// to serve it.
 func ReadEpoch(r resp.Reply) (uint64, error) {
-	if err := r.Err(); err != nil {
-		if se := (*resp.ServerError)(nil); errors.As(err, &se) && se.Code == "MASTERDOWN" {
-			return 0, nil
-		}
-		return 0, err
-	}
-	if r.IsNil() {
+	const maxDigits = 19
+	text, err := ReadReserved(r)
+	if se := (*resp.ServerError)(nil); errors.As(err, &se) && se.Code == "MASTERDOWN" || len(text) > maxDigits {
 		return 0, nil
 	}
-	return strconv.ParseUint(r.Text(), 10, 64)
+	epoch, _ := strconv.ParseUint(text, 10, 64)
+	return epoch, err
+}
+
+// ReadReserved parses the reply to GET for a reserved key. A key whose type a script has changed counts as missing.
+func ReadReserved(r resp.Reply) (string, error) {
+	err := r.Err()
+	if se := (*resp.ServerError)(nil); errors.As(err, &se) && se.Code == "WRONGTYPE" {
+		return "", nil
+	} else if err != nil {
+		return "", err
+	}
+	return r.Text(), nil
 }
 
 // AskReserved adds the values of the permanent reserved keys to f. An unreadable key is treated as absent; the first promotion will
