@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"codis/admin/internal/kept"
+	"codis/admin/internal/journal"
 	"codis/admin/internal/operation"
 	"codis/migrate/failover"
 	"codis/raftstore/topology"
@@ -26,7 +26,7 @@ func keptOperations() []Operation {
 }
 
 // KeptCopy is a saved copy of a server's data from before it was overwritten or removed.
-type KeptCopy = kept.Copy
+type KeptCopy = journal.Copy
 
 // Safety holds the functions that assess the data loss of destructive steps and that manage kept copies. The zero value disables
 // both features.
@@ -39,6 +39,10 @@ type Safety struct {
 	DeleteKept func(ctx context.Context, id string) (found bool, err error)
 	// KeptCounts returns the number of copies by node ID, without blocking.
 	KeptCounts func() map[string]int
+	// Journals queries the reachable nodes for the status of their journals. JournalReports returns what they have last reported,
+	// without blocking. Both are keyed by node ID.
+	Journals       func(context.Context) map[string]journal.Status
+	JournalReports func() map[string]journal.Status
 }
 
 func (o *Ops) assess(ctx context.Context, group int, step failover.Step) failover.Assessment {

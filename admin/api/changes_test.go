@@ -46,6 +46,8 @@ func TestRequestsBecomeCommands(t *testing.T) {
 		{"POST /groups/2/promote", `{"addr":"h:1","force":true,"dry_run":true}`, "CODIS.GROUP PROMOTE 2 h:1 FORCE DRYRUN"},
 		{"POST /groups/2/servers/h:1/resync", `{"force":true}`, "CODIS.GROUP RESYNC 2 h:1 FORCE"},
 		{"GET /kept", "", "CODIS.KEPT"},
+		{"GET /journal", "", "CODIS.JOURNAL"},
+		{"DELETE /journal", "", "CODIS.JOURNAL PURGE"},
 		{"DELETE /kept/c1", "", "CODIS.KEPT DEL c1"},
 		{"POST /groups/2/ack", `{}`, "CODIS.GROUP ACK 2"},
 		{"POST /groups/2/replace", `{"addr":"h:1","force":true}`, "CODIS.GROUP REPLACE 2 h:1 FORCE"},

@@ -42,6 +42,7 @@ func (n *Node) startFleet(context.Context, *config.Ports) error {
 		Node: n.store.ID(), Dir: n.Config.Dir, Executable: n.Config.Servers.Executable, Bind: bind, Host: host,
 		Capacity: n.Config.Servers.Count, Port: n.Config.Servers.Port, TLS: n.Config.TLS.Files,
 		State:   n.leasedState,
+		Inspect: n.journal.Load().Inspect, Preserve: n.journal.Load().Preserve,
 		MayStop: fleet.MayStop, Changed: n.store.RenewNow, Logger: n.log,
 	})
 	if err != nil {

@@ -25,7 +25,7 @@ import (
 	"codis/admin/config"
 	"codis/admin/fleet"
 	"codis/admin/fleet/supervisor"
-	"codis/admin/internal/kept"
+	"codis/admin/internal/journal"
 	"codis/admin/internal/rotation"
 	"codis/admin/internal/warning"
 	"codis/admin/web"
@@ -76,7 +76,7 @@ type Node struct {
 	api         lateHandler // forwards requests to the http field
 	ops         atomic.Pointer[admin.Ops]
 	supervisor  atomic.Pointer[supervisor.Supervisor]
-	kept        atomic.Pointer[kept.Store]
+	journal     atomic.Pointer[journal.Store]
 	closing     sync.Once
 	closed      error
 	stops       []stopStep
@@ -124,7 +124,7 @@ func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node
 			_ = n.Close(closing) // the startup error takes precedence
 		}
 	}()
-	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startKept, n.startFleet, n.registerBackupMetrics, n.registerReloadMetric, n.registerSiteMetrics, n.startFailover, n.startTLSCheck, n.startRouter} {
+	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startJournal, n.startFleet, n.registerBackupMetrics, n.registerReloadMetric, n.registerSiteMetrics, n.startFailover, n.startTLSCheck, n.startRouter} {
 		if err := step(ctx, p); err != nil {
 			return nil, err
 		}
@@ -241,7 +241,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a.Affinities, a.ForgetAffinities = n.affinities, n.forgetAffinities
 	a.PeerSecret, a.TLSErrors, a.ReloadErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.reloadErrors, n.log
 	a.Secrets, a.TakeOver = n.secretSources(), n.store.TakeOver
-	a.Safety = admin.Safety{Resync: n.promoter.Resync, Kept: n.keptCopies, DeleteKept: n.deleteKept, KeptCounts: n.keptCounts}
+	a.Safety = admin.Safety{Resync: n.promoter.Resync, Kept: n.keptCopies, DeleteKept: n.deleteKept, KeptCounts: n.keptCounts, Journals: n.journals, JournalReports: n.journalReports}
 	a.Safety.Assess = func(ctx context.Context, group int, step failover.Step) failover.Assessment {
 		return failover.Assess(ctx, n.store.State(), group, step, n.prober.Snapshot())
 	}

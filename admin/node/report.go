@@ -13,6 +13,7 @@ import (
 	"codis/admin/api"
 	"codis/admin/config"
 	"codis/admin/fleet/supervisor"
+	"codis/admin/internal/journal"
 	"codis/migrate/failover"
 	"codis/migrate/probe"
 	"codis/migrate/redis"
@@ -39,6 +40,8 @@ type report struct {
 	Outdated []string `json:"outdated,omitempty"`
 	// Kept is the number of kept copies on the node.
 	Kept int `json:"kept,omitempty"`
+	// Journal is the result of journalReport.
+	Journal journal.Status `json:"journal,omitzero"`
 }
 
 // reportCache caches decoded reports. The leader reads them several times per second, but each changes only once per second.
@@ -76,7 +79,7 @@ func (n *Node) report() []byte {
 	stats := n.Stats()
 	text, err := json.Marshal(report{
 		Stats: &stats, Down: n.unreachableServers(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply(),
-		ReloadError: n.reloadError(), Servers: n.serverReport(), Kept: n.keptCount(), Outdated: n.outdatedOptions(),
+		ReloadError: n.reloadError(), Servers: n.serverReport(), Kept: n.journalReport().Copies, Journal: n.journalReport(), Outdated: n.outdatedOptions(),
 	})
 	if err != nil {
 		n.log.Error("cannot encode the status report", "error", err) // not expected: the report holds only plain values

@@ -36,7 +36,8 @@ type Config struct {
 	Poll func() probe.Poll
 	// Accounts returns the nodes' write counts for former masters, by node ID. It may be nil, and must not block.
 	Accounts func() map[string]Accounts
-	// Keep stores a copy of a server's data and returns its location. It may be slow. If Keep is nil, no copies are stored.
+	// Keep stores a copy of a server's data and returns its location, which is empty if it finds that the master has all of that
+	// data. It may be slow. If Keep is nil, no copies are stored.
 	Keep func(context.Context, Overwrite) (location string, err error)
 	// Name is this node's ID.
 	Name string

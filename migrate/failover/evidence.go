@@ -122,6 +122,16 @@ func inspectCopy(ctx context.Context, s *topology.State, g topology.Group, addr 
 	info := resp.ParseInfo(replies[0].Text())
 	found := newCopy(s, g, redis.ParseFacts(addr, info), info, reserved{promoted: promoted, heartbeat: stored})
 	if found.readable() && found.runID != g.Servers[indexOf(g, addr)].RunID {
+		if m, managed := managedAt(s, addr); managed && m.RunsWith(found.configFile) && !synced(found.Replication) && !found.Emptied {
+			setting, err := c.Do(ctx, "CONFIG", "GET", position.TailSetting)
+			if err != nil || len(setting.Array) != 2 {
+				return dataCopy{member: member{addr: t.Addr, err: redis.Explain(t.Addr, cmp.Or(err, resp.ErrProtocol))}}
+			}
+			if tail := position.ParseTail(setting.Array[1].Text()); tail != nil { // earlier versions set none
+				tail.Partial = tail.Partial || found.Role == redis.RoleMaster
+				found.at = found.at.WithTail(*tail)
+			}
+		}
 		found.foreign = foreignData(s, g, found, func() (owners map[int]int) {
 			return sampleOwners(ctx, c, s, redis.ParseKeyspace(info))
 		})

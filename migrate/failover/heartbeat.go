@@ -35,10 +35,10 @@ const (
 	settleTries    = 10
 )
 
-// hasHeartbeat reports whether a group needs heartbeats, which show which copy of its data is newest. Nodes that predate state
-// format 6 would count the heartbeat as a client key.
+// hasHeartbeat reports whether a group needs heartbeats, which show which copy of its data is newest, and date the journal. Nodes
+// that predate state format 6 would count the heartbeat as a client key.
 func hasHeartbeat(s *topology.State, g topology.Group) bool {
-	return len(g.Servers) > 1 && s.Format >= 6
+	return len(g.Servers) > 1 && s.Format >= 6 || s.Format >= topology.JournalFormat && s.Fleet.Manages(g.ID)
 }
 
 // heartbeatWriter maintains the reserved keys of one group. Only one step uses it at a time.
@@ -47,6 +47,8 @@ type heartbeatWriter struct {
 	// last is the last heartbeat, and end the master's offset after it.
 	last position.Heartbeat
 	end  int64
+	// changes is the master's count of changes after the last heartbeat. The offset of a master without a backlog does not advance.
+	changes int64
 	// settled is the last time that sampling all servers found nothing to write. input is the group's membership at that time.
 	settled time.Time
 	input   any
@@ -106,7 +108,7 @@ func (r *reconciler) idle(ctx context.Context, a action) bool {
 	if err != nil {
 		return false
 	}
-	if info := resp.ParseInfo(replies[0].Text()); info["master_replid"] != m.last.ReplID || info.Int("master_repl_offset") != m.end {
+	if info := resp.ParseInfo(replies[0].Text()); info["master_replid"] != m.last.ReplID || info.Int("master_repl_offset") != m.end || info["repl_backlog_active"] == "0" {
 		return false
 	}
 	if r.countSaves(g, replies[1]) {
@@ -169,14 +171,18 @@ func (r *reconciler) writeOnce(ctx context.Context, m *heartbeatWriter, s *topol
 		}
 		previous = nil // altered by a script
 	}
+	if previous == nil && m.last.ReplID == h.ReplID { // the key was flushed
+		previous = &m.last
+	}
 	if labelling { // older nodes would miscalculate the heartbeat's size
 		h.Origin, h.At, h.Past = s.Label(g.ID), time.Now().UnixMilli(), previous.Continue(h.ReplID)
 	}
 	sameFiles := maps.EqualFunc(h.AOFs, m.last.AOFs, func(a, b position.AOF) bool { return a.Base == b.Base })
-	if h.Offset == m.end && h.Epoch == m.last.Epoch && sameFiles && slices.Equal(h.Down, m.last.Down) && stored == m.last.String() && !g.HasRemote() {
+	unwritten := h.Offset == m.end && (info["repl_backlog_active"] != "0" || info.Int("rdb_changes_since_last_save") == m.changes)
+	if unwritten && h.Epoch == m.last.Epoch && sameFiles && slices.Equal(h.Down, m.last.Down) && stored == m.last.String() && !g.HasRemote() {
 		return !rewriting, nil // an idle group needs no disk writes, unless they measure the lag of a remote replica
 	}
-	replies, err = m.send(ctx, master, []string{"EVAL", setHeartbeat, "1", fence.HeartbeatKey, stored, h.String()}, []string{"INFO", "replication"})
+	replies, err = m.send(ctx, master, []string{"EVAL", setHeartbeat, "1", fence.HeartbeatKey, stored, h.String()}, []string{"INFO", "replication"}, []string{"INFO", "persistence"})
 	if err != nil || replies[0].Int != 1 {
 		return false, err
 	}
@@ -184,8 +190,9 @@ func (r *reconciler) writeOnce(ctx context.Context, m *heartbeatWriter, s *topol
 		r.update(func(st *groupState) { st.written = h })
 	}
 	m.last, m.end = h, resp.ParseInfo(replies[1].Text()).Int("master_repl_offset")
+	m.changes = resp.ParseInfo(replies[2].Text()).Int("rdb_changes_since_last_save")
 	if !sameFiles {
-		m.end = 0 // force another sample, because the first write to a new AOF adds a SELECT
+		m.end = -1 // force another sample, because the first write to a new AOF adds a SELECT
 	}
 	return sameFiles && !rewriting, nil
 }

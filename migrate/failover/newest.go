@@ -50,6 +50,8 @@ func (e evidence) judge() verdict {
 		return e.waitFor(*absent, "master-restarted", "")
 	case !found:
 		return e.wait("master-restarted", "it is unknown which server has the newest data, so nothing is overwritten")
+	case best.at.Keys == 0 && best.at.Heartbeat == nil && e.damaged() != nil:
+		return e.wait("master-empty", "the files of %s are damaged (%s) and were kept, and no other server has the data", e.damaged().addr, e.damaged().at.Tail.Damage)
 	case best.addr == master.addr:
 		return verdict{winner: master.addr, rollback: e.rollback(master), why: fmt.Sprintf(
 			"its master %s has restarted%s, and no other server has newer data; any writes that it had not saved are lost", master.addr, e.keysText(master))}
@@ -59,7 +61,9 @@ func (e evidence) judge() verdict {
 		return e.wait("master-empty", "%s may have newer data, but the failover setting is no", best.addr)
 	}
 	v := verdict{winner: best.addr, why: fmt.Sprintf("the master has restarted%s, and its data is older than that of %s", e.keysText(master), best.addr)}
-	if order, _ := compareCopies(master, best); order != position.Older {
+	if order, _ := compareCopies(master, best); master.at.Damaged() {
+		v.why = fmt.Sprintf("the master has restarted, and its files are damaged: %s", master.at.Tail.Damage)
+	} else if order != position.Older {
 		v.why = fmt.Sprintf("the master has restarted%s, while %s stayed up and in sync", e.keysText(master), best.addr)
 	}
 	if !survived { // if a replica stayed up, this is an ordinary failover, which reports its own loss
@@ -92,23 +96,33 @@ func (e evidence) outranked(survivor dataCopy) bool {
 	})
 }
 
-// newest returns a readable copy that contains the writes of all other copies. Ties go to the master, then to replicas that can be
-// promoted.
+// newest returns a readable copy that contains the writes of all other copies. Ties go to intact copies, then to the master, then to
+// replicas that can be promoted. Among managed servers, an unknown order is a tie, and a replica that cannot be promoted does not
+// compete with an intact master: the journal makes a wrong choice reversible.
 func (e evidence) newest() (dataCopy, bool) {
-	readable := slices.DeleteFunc(slices.Clone(e.copies), func(c dataCopy) bool { return !c.readable() || e.strayed(c) })
+	master := e.master()
+	managed := master.at.Tail != nil
+	readable := slices.DeleteFunc(slices.Clone(e.copies), func(c dataCopy) bool {
+		return !c.readable() || e.strayed(c) || managed && c.addr != master.addr && e.eligible(c) != nil && master.at.Keys > 0 && !master.at.Damaged()
+	})
 	rank := func(c dataCopy) int {
 		switch {
+		case c.at.Damaged():
+			return 2
 		case c.addr == e.g.Master:
 			return 0
 		case e.eligible(c) == nil:
 			return 1
 		}
-		return 2
+		return 3
 	}
 	slices.SortStableFunc(readable, func(a, b dataCopy) int { return cmp.Or(rank(a)-rank(b), a.Priority-b.Priority) })
 	for _, c := range readable {
 		mayBeNewer := func(other dataCopy) bool {
 			order, proven := compareCopies(c, other)
+			if managed && order == position.Unknown {
+				return false
+			}
 			return !order.Covers() && (proven || !other.diverged(e.rule)) // ignore estimates based on a diverged copy's sizes and key counts
 		}
 		if !slices.ContainsFunc(readable, mayBeNewer) {
@@ -116,6 +130,14 @@ func (e evidence) newest() (dataCopy, bool) {
 		}
 	}
 	return dataCopy{}, false
+}
+
+// damaged returns a server that has started with only a part of its files; nil if there is none.
+func (e evidence) damaged() *dataCopy {
+	if at := slices.IndexFunc(e.copies, func(c dataCopy) bool { return c.at.Damaged() }); at >= 0 {
+		return &e.copies[at]
+	}
+	return nil
 }
 
 func compareCopies(a, b dataCopy) (order position.Order, proven bool) {
@@ -168,6 +190,8 @@ func (e evidence) absent(best dataCopy) *dataCopy {
 func (e evidence) rollback(c dataCopy) string {
 	had, evicted := e.hadKeys(), c.at.Promoted == 0 && c.at.Keys > 0 && e.seen[c.addr].Evicts()
 	switch h := c.at.Heartbeat; {
+	case c.at.Damaged():
+		return fmt.Sprintf("the newest copy, at %s, has only the writes before the damage in its files: %s", c.addr, c.at.Tail.Damage)
 	case c.at.Promoted < e.g.Promoted && (h == nil && !evicted || h != nil && h.Epoch < e.g.Promoted):
 		return fmt.Sprintf("the newest copy, at %s, predates the promotion of %s", c.addr, e.g.Master)
 	case e.predatesMigration(c):
@@ -178,6 +202,9 @@ func (e evidence) rollback(c dataCopy) string {
 		return fmt.Sprintf("the newest copy, at %s, has %d keys where the master had %d", c.addr, c.at.Keys, had)
 	}
 	for _, other := range e.copies {
+		if t := other.at.Tail; t != nil && (c.at.Before(t.Reached) || !t.Partial && t.Heartbeat != nil && c.at.Before(t.Progress())) {
+			return fmt.Sprintf("the newest usable copy, at %s, ends before the files of %s; see CODIS.KEPT", c.addr, other.addr)
+		}
 		// A partial resynchronization, which sets ReplID2, overwrites nothing.
 		source := slices.IndexFunc(e.copies, other.mirrors)
 		if source >= 0 && other.ReplID2 == "" {

@@ -298,7 +298,8 @@ func (t *promoting) keptItsData(now redis.Facts) bool {
 	if now.ReplID == t.before.ReplID { // it was already a master
 		return now.ReplID2 == t.before.ReplID2
 	}
-	return now.ReplID2 == t.before.ReplID && now.Offset2 >= t.before.Offset
+	// A replica that has loaded an AOF reports offset 1, although its stream is empty.
+	return now.ReplID2 == t.before.ReplID && (now.Offset2 >= t.before.Offset || t.before.NeverUp && t.before.Offset == 1)
 }
 
 // origin returns the stream and offset at which the candidate was promoted. It returns nil if the candidate was already a master,

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
 	"codis/migrate/internal/safety"
+	"codis/migrate/position"
 	"codis/migrate/probe"
 	"codis/migrate/redis"
 	"codis/migrate/tasks"
@@ -31,6 +33,10 @@ type Overwrite struct {
 	Server redis.Target
 	// ManagedID is empty unless the server is a managed server with a complete AOF.
 	ManagedID string
+	// Tail is the end of that AOF, and MasterID the ID of the group's master. If Tail is not nil and the master's AOF contains it, the
+	// server has no other writes.
+	Tail     *position.Tail
+	MasterID string
 	// Keys is the number of client keys, and Bytes their size in memory.
 	Keys, Bytes int64
 	Reason      string
@@ -212,6 +218,10 @@ func (r *reconciler) keep(ctx context.Context, v *survey, a action, conn *resp.C
 	resumes := a.step != stepRepair && v.copyOf(v.g.Servers[indexOf(v.g, a.addr)]).Resumes // after a partial resync, the server keeps appending to its AOF
 	if m, managed := managedAt(v.s, a.addr); managed && m.RunsWith(c.configFile) && c.at.AOF != nil && c.notDurable == nil && !resumes {
 		o.ManagedID = m.ID
+		incomparable := slices.ContainsFunc(v.g.Forks, func(f topology.Fork) bool { return v.forkOf(f.Addr).Incomparable })
+		if master, managed := managedAt(v.s, v.g.Master); managed && c.foreign == nil && !incomparable {
+			o.Tail, o.MasterID = c.at.Tail, master.ID
+		}
 	}
 	o.Prepare = func(ctx context.Context) error {
 		if c.Role != redis.RoleReplica || c.LinkUp {
@@ -222,7 +232,7 @@ func (r *reconciler) keep(ctx context.Context, v *survey, a action, conn *resp.C
 		return r.send(ctx, conn, roleChange{epoch: a.epoch, standalone: true, confirm: r.unchanged(a)})
 	}
 	location, err := r.c.cfg.Keep(ctx, o)
-	if err == nil {
+	if err == nil && location != "" {
 		r.c.note(ctx, r.group, slog.LevelWarn, fmt.Sprintf("the %d keys of %s were kept in %s, because %s", c.at.Keys, a.addr, location, reason))
 	}
 	return err

@@ -14,6 +14,8 @@ type Copy struct {
 	// Heartbeat and AOF are nil if the server has none.
 	Heartbeat *Heartbeat
 	AOF       *AOF
+	// Tail is nil unless the server is managed and still has the data that it started with; see WithTail.
+	Tail *Tail
 	// Expired counts the keys and hash fields that expired since the restart. Each expiry appends to the AOF.
 	Expired int64
 	// Keys counts the client keys, and Persistent counts the client keys without a TTL.
@@ -62,6 +64,8 @@ func Compare(a, b Copy) (order Order, proven bool) {
 	switch {
 	case x == nil && y == nil:
 		return compareUnmarked(a, b)
+	case a.hidesHeartbeat() || b.hidesHeartbeat():
+		return Unknown, false
 	case x == nil || y == nil:
 		// A copy without a heartbeat predates the first one, unless FLUSHALL or eviction has just removed it.
 		h := cmp.Or(x, y)
@@ -74,6 +78,9 @@ func Compare(a, b Copy) (order Order, proven bool) {
 	}
 	if c := cmp.Or(cmp.Compare(max(a.Promoted, x.Epoch), max(b.Promoted, y.Epoch)), cmp.Compare(x.Epoch, y.Epoch), cmp.Compare(x.Offset, y.Offset)); c != 0 {
 		return orderOf(c), true
+	}
+	if a.Tail != nil && b.Tail != nil {
+		return compareTails(*a.Tail, *b.Tail)
 	}
 	return compareEnds(a, b, x)
 }
@@ -99,6 +106,9 @@ type span struct {
 
 // end estimates the offset at which a copy's writes end, relative to a heartbeat.
 func (c Copy) end(h *Heartbeat) span {
+	if c.Tail != nil {
+		return c.Tail.span()
+	}
 	then, sampled := h.AOFs[c.Addr]
 	if growth, ok := c.AOF.since(then); sampled && ok {
 		at := then.Offset + growth - c.Expired*leastDel
@@ -183,9 +193,11 @@ func (c Copy) Lacks(h Heartbeat) bool {
 	case c.ReplID == h.ReplID:
 		return c.Offset+overhead < h.Offset
 	case own == nil:
-		return !c.end(&h).known
+		return !c.end(&h).known && !c.hidesHeartbeat()
 	case own.ReplID != h.ReplID:
 		return own.Epoch < h.Epoch
+	case c.Tail != nil && !c.Tail.Partial:
+		return c.end(own).estimate+overhead < h.Offset
 	}
 	return max(own.Offset, c.end(own).most)+overhead < h.Offset
 }

@@ -73,6 +73,9 @@ func (l Lineage) Contains(c Copy) bool {
 	if slices.ContainsFunc(l.heartbeats(), func(later Point) bool { return later.ReplID == h.ReplID && later.Offset > h.Offset }) {
 		return true // the server has a later heartbeat that the copy lacks
 	}
+	if t := c.Tail; t != nil {
+		return t.Writes == 0 && !t.Partial && l.Has(Point{h.ReplID, h.Offset})
+	}
 	c.Expired = 0 // do not subtract expiries, whose size is only an estimate
 	end := c.end(h)
 	return end.known && end.most <= h.Offset+h.size()+PingSize && l.Has(Point{h.ReplID, h.Offset})

@@ -44,6 +44,8 @@ type State struct {
 	Rotations Rotations `json:"rotations,omitzero"`
 	// Backup is the last verified backup.
 	Backup Backup `json:"backup,omitzero"`
+	// Journal describes the history that nodes keep of their managed servers.
+	Journal Journal `json:"journal,omitzero"`
 	// Stamps lets SCAN detect invalidated cursors.
 	Stamps Stamps `json:"stamps,omitzero"`
 	// History holds the last MaxHistory changes, oldest first.

@@ -171,7 +171,8 @@ func (n *Node) KillServers() error {
 		text, _ := os.ReadFile(file)
 		pid, _ := strconv.Atoi(strings.TrimSpace(string(text)))
 		if cwd, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid)); cwd == filepath.Dir(file) {
-			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have just exited
+			_ = syscall.Kill(pid, syscall.SIGKILL)  // it may have just exited
+			_ = syscall.Kill(-pid, syscall.SIGKILL) // its child, if it is rewriting its AOF
 		}
 	}
 	return err

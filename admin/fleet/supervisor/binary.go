@@ -42,6 +42,12 @@ func (r Release) Reads(data Release) bool {
 	return !version.OlderSeries(fork) && dataVersion.Major < 9
 }
 
+// HasTimestamps reports whether the release can record the time in its AOF.
+func (r Release) HasTimestamps() bool {
+	_, version := r.parse()
+	return version.Major >= 7
+}
+
 // Binary is a server executable.
 type Binary struct {
 	Path    string

@@ -80,8 +80,9 @@ func (d directory) locked() bool {
 // errNotNow is returned when a start coincides with Stop, or with another check of the lock.
 var errNotNow = errors.New("the directory is busy")
 
-// start launches a server in its own session, so that signals to the node do not reach it. The channel gets its exit status.
-func (d directory) start(executable, conf string) (<-chan string, error) {
+// start launches a server in its own session, so that signals to the node do not reach it. The channel gets its exit status. The
+// prepare callback returns the config file, and runs while no other process can use the directory.
+func (d directory) start(executable string, prepare func() (string, error)) (<-chan string, error) {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return nil, err
 	}
@@ -100,6 +101,10 @@ func (d directory) start(executable, conf string) (<-chan string, error) {
 		return nil, errNotNow
 	} else if err != nil {
 		return nil, fmt.Errorf("lock %s: %w", lock.Name(), err)
+	}
+	conf, err := prepare()
+	if err != nil {
+		return nil, err
 	}
 	if err := d.write(confFile, conf); err != nil {
 		return nil, err

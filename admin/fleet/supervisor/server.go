@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"codis/migrate/position"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 	"codis/router/resp"
@@ -41,6 +42,8 @@ type server struct {
 	exit    <-chan string
 	started time.Time
 	backoff time.Duration
+	// failedLoads counts the consecutive processes that exited before they had loaded their data.
+	failedLoads int
 	// applied has the settings that the process is known to have.
 	applied map[string]string
 	// tlsStamp identifies the TLS files that the process has loaded. It is empty for an adopted process.
@@ -58,7 +61,7 @@ func (v *server) check(ctx context.Context) (busy bool) {
 		v.exited(m)
 	}
 	v.PID, v.running, v.Release = pid, running, Release(v.dir.read(releaseFile))
-	v.Lost = !running && m.Phase != topology.ServerNew && v.dir.lacksData()
+	v.Lost = !running && m.Phase != topology.ServerNew && v.dir.lacksData() && (!v.inspects(s) || v.dir.read(confFile) == "")
 	v.dir.rotateLog()
 	if pid > 0 && v.addr == "" {
 		v.addr = v.dir.address()
@@ -125,6 +128,9 @@ func (v *server) exited(m topology.ManagedServer) {
 		}
 		v.fail(fmt.Errorf("it exited%s: %s", status, v.dir.logTail()))
 	}
+	if v.failedLoads++; v.RunID != "" {
+		v.failedLoads = 0
+	}
 	v.RunID, v.Revision, v.Rejected, v.stopping, v.applied, v.addr = "", 0, "", false, nil, ""
 }
 
@@ -138,7 +144,35 @@ func (v *server) prepare(ctx context.Context, s *topology.State, m topology.Mana
 		return binary, "", fmt.Errorf("%s is %s, which cannot read the data of %s; install that version or a newer one", binary.Path, binary.Release, v.Release)
 	}
 	conf, err := v.cfg.redisConf(s, m, v.dir)
+	if binary.Release.HasTimestamps() {
+		conf += timestampSetting + " yes\n"
+	}
 	return binary, conf, err
+}
+
+// timestampSetting makes a server record the time in its AOF once per second.
+const timestampSetting = "aof-timestamp-enabled"
+
+// inspects reports whether the node reads a server's files before it starts the server. Older leaders would not recognize one that
+// has started without its damaged files.
+func (v *server) inspects(s *topology.State) bool {
+	return v.cfg.Inspect != nil && s.Format >= topology.JournalFormat
+}
+
+// inspect checks the server's files, and adds the description of their end to its config file.
+func (v *server) inspect(s *topology.State, m topology.ManagedServer, conf string) (string, error) {
+	if !v.inspects(s) || m.Phase == topology.ServerNew {
+		return conf, nil
+	}
+	tail, err := v.cfg.Inspect(m, v.failedLoads == 1)
+	if err != nil {
+		return "", fmt.Errorf("check its files: %w", err)
+	}
+	// Repaired files look intact, so remember the damage until the server has been written to.
+	if last := position.ParseTail(v.dir.settings()[position.TailSetting]); last != nil && last.Damage != "" && last.Progress() == tail.Progress() && last.Partial == tail.Partial {
+		tail.Damage, tail.Reached = last.Damage, last.Reached
+	}
+	return conf + position.TailSetting + " " + tail.String() + "\n", nil
 }
 
 func (v *server) start(ctx context.Context, s *topology.State, m topology.ManagedServer) error {
@@ -148,7 +182,7 @@ func (v *server) start(ctx context.Context, s *topology.State, m topology.Manage
 	if err != nil {
 		return err
 	}
-	if v.exit, err = v.dir.start(binary.Path, conf); err != nil {
+	if v.exit, err = v.dir.start(binary.Path, func() (string, error) { return v.inspect(s, m, conf) }); err != nil {
 		return err
 	}
 	v.running, v.applied, v.passwords = true, committedConfig(s), passwordStamp(s)
@@ -188,6 +222,9 @@ func (v *server) readdress(ctx context.Context, s *topology.State, m topology.Ma
 func (v *server) remove(m topology.ManagedServer) error {
 	if exited, err := v.dir.terminate(); !exited {
 		return err
+	}
+	if v.cfg.Preserve != nil {
+		v.cfg.Preserve(m)
 	}
 	if m.Keep {
 		_ = v.dir.write(formerFile, fmt.Sprint(m.Group, " ", m.Addr)) // only for display, and the directory may be missing
@@ -230,6 +267,9 @@ func (v *server) configure(ctx context.Context, s *topology.State, m topology.Ma
 		}
 	}
 	config, rejected := s.Fleet.ConfigOf(v.id), ""
+	if release.HasTimestamps() { // an earlier version may have started the process
+		config[timestampSetting] = "yes"
+	}
 	for name, value := range config {
 		if v.applied[name] == value {
 			continue

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"codis/internal/period"
+	"codis/migrate/position"
 	"codis/raftstore/topology"
 	"codis/router/secure"
 )
@@ -50,6 +51,10 @@ type Config struct {
 	State func() (s *topology.State, current bool)
 	// MayStop returns an error if a replica must not be taken down now.
 	MayStop func(context.Context, *topology.State, topology.ManagedServer) error
+	// Inspect checks and repairs the files of a server that is about to start, and describes their end. It reads them completely if
+	// thorough is set. Preserve links a server's files into the journal. Both may be nil.
+	Inspect  func(m topology.ManagedServer, thorough bool) (position.Tail, error)
+	Preserve func(topology.ManagedServer)
 	// Changed is called when the report has changed. It must not block.
 	Changed func()
 	Logger  *slog.Logger

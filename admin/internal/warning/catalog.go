@@ -105,6 +105,8 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 		Remedy: "Start each server with its own data at its own address. If no group needs the data, `codis group resync` overwrites a replica, and `codis group replace` accepts a master", Commands: true},
 	{Code: "resync-blocked", Meaning: "A server has data that its master lacks, and no copy of it can be kept",
 		Remedy: "Free disk space. If you accept the loss, run `codis group resync --force`", Commands: true},
+	{Code: "journal-short", Meaning: "A node's journal reaches back less than half of `journal-max-age`, or cannot be written",
+		Remedy: "Give the [journal](journal.md#retention-and-disk-space) more disk space, or lower the setting"},
 	{Code: "kept-copy", Meaning: "The data of an overwritten server was kept", Remedy: "List the copies with `codis kept`, and [recover the keys](kept.md#get-keys-back) that you need"},
 }}, {"Managed servers", []Entry{
 	{Code: "automation-blocked", Meaning: "A step keeps failing, or no node has room for a server", Remedy: "Fix the reported cause, or add a node with `--servers`"},

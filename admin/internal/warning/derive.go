@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"codis/admin/internal/journal"
 	"codis/migrate/failover"
 	"codis/migrate/probe"
 	"codis/raftstore"
@@ -37,6 +38,8 @@ type Observation struct {
 	Fleet []Warning
 	// Kept is the number of kept copies, by node ID.
 	Kept map[string]int
+	// Journals holds the status of each node's journal, by node ID.
+	Journals map[string]journal.Status
 	// Secrets describes the rotations.
 	Secrets Secrets
 	// Held is the pause duration of each batch, by epoch.
@@ -59,6 +62,7 @@ func Derive(obs Observation) []Warning {
 	c.groups()
 	c.alarms()
 	c.keptCopies()
+	c.journals()
 	for _, w := range obs.Fleet {
 		w.Machine = c.outages[w.Subject]
 		c.list = append(c.list, w)

@@ -3,7 +3,8 @@
 set -e
 if [ "$1" = purge ]; then
 	rm -rf /var/log/codis
-	if ls -d /var/lib/codis/servers/*/ >/dev/null 2>&1 || ls -d /var/lib/codis/kept/* >/dev/null 2>&1; then
+	if ls -d /var/lib/codis/servers/*/ >/dev/null 2>&1 || ls -d /var/lib/codis/kept/* >/dev/null 2>&1 ||
+		ls -d /var/lib/codis/journal/*/ >/dev/null 2>&1; then
 		echo "codis: keeping /var/lib/codis, which contains Redis data"
 	else
 		rm -rf /var/lib/codis

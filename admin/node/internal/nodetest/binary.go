@@ -1,6 +1,7 @@
 package nodetest
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -55,6 +56,25 @@ var current = sync.OnceValues(func() (string, error) {
 func Binary(tb testing.TB) string {
 	tb.Helper()
 	path, err := current()
+	Must(tb, err)
+	return path
+}
+
+// MutantBinary returns the path of a codis binary with deliberate bugs. Each Mutant.File is relative to the repository.
+func MutantBinary(tb testing.TB, name string, mutants []resptest.Mutant) string {
+	tb.Helper()
+	dir, replaced := tb.TempDir(), map[string]string{}
+	for i, m := range mutants {
+		text := ReadFile(tb, Root+m.File)
+		if n := strings.Count(text, m.Old); n != 1 {
+			tb.Fatalf("%s has %q %d times", m.File, m.Old, n)
+		}
+		replaced[m.File] = filepath.Join(dir, fmt.Sprint(i, ".go"))
+		Must(tb, os.WriteFile(replaced[m.File], []byte(strings.Replace(text, m.Old, m.New, 1)), 0o600))
+	}
+	overlay, _ := json.Marshal(map[string]any{"Replace": replaced})
+	Must(tb, os.WriteFile(filepath.Join(dir, "overlay.json"), overlay, 0o600))
+	path, err := build(name, fmt.Sprintf(`go build -overlay '%s/overlay.json' -ldflags -s -o "$OUT" .`, dir))
 	Must(tb, err)
 	return path
 }

@@ -1,0 +1,102 @@
+package journal
+
+import (
+	"cmp"
+	"maps"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"codis/admin/internal/aof"
+)
+
+// Status describes one node's journal. Times are in Unix milliseconds.
+type Status struct {
+	Node string `json:"node"`
+	// Copies is the number of kept copies, without the directories of former servers.
+	Copies int `json:"copies,omitempty"`
+	// Bytes is the size of the ordinary history, without the files that the servers are using.
+	Bytes int64 `json:"bytes,omitempty"`
+	// Purged is the epoch of the last purge that the node has completed.
+	Purged uint64 `json:"purged,omitempty"`
+	// Problem is the reason why the files of a server are not being linked.
+	Problem string `json:"problem,omitempty"`
+	// From is the time since which the node has files of each of its current servers, or 0.
+	From int64 `json:"from,omitempty"`
+	// Shortened is the start of the journal if the node has deleted history of less than half of journal-max-age; otherwise 0.
+	Shortened int64     `json:"shortened,omitempty"`
+	Stretches []Stretch `json:"stretches,omitempty"`
+}
+
+// Stretch is a period for which one server's journal has no gap.
+type Stretch struct {
+	Group int    `json:"group"`
+	Label string `json:"label"`
+	From  int64  `json:"from"`
+	// Until is the time of the last write, or the current time for a master's current files.
+	Until int64 `json:"until"`
+	Bytes int64 `json:"bytes"`
+	// Gap is the reason why the stretch starts at From; empty if older history was deleted.
+	Gap string `json:"gap,omitempty"`
+}
+
+// Status returns the result of a recent Survey, without blocking.
+func (s *Store) Status() *Status { return s.status.Load() }
+
+// Survey describes the journal.
+func (s *Store) Survey(now time.Time) *Status {
+	state, _ := s.cfg.State()
+	maxAge := state.Settings.Duration("journal-max-age")
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	st := &Status{Node: s.cfg.Node, Purged: s.purge.Epoch}
+	for _, id := range slices.Sorted(maps.Keys(s.failures)) {
+		st.Problem = cmp.Or(st.Problem, s.failures[id])
+	}
+	for _, e := range s.entries {
+		if e.copy != nil {
+			st.Copies++
+		} else if st.Bytes += e.Bytes; s.purge.covers(e) {
+			st.Purged = 0
+		}
+	}
+	recent := func(at int64, age time.Duration) bool { return now.Sub(time.UnixMilli(at)) < age }
+	seen := map[string]bool{}
+	for _, chain := range s.chainsLocked() {
+		first, last := chain[0], chain[len(chain)-1]
+		if !seen[first.Server] && s.live[first.Server] != nil {
+			st.From = max(st.From, first.From)
+			if first.Number > 1 && recent(first.From, maxAge/2) && !recent(s.purge.At, maxAge) {
+				st.Shortened = max(st.Shortened, first.From)
+			}
+		}
+		seen[first.Server] = true
+		r := Stretch{Group: last.Group, Label: last.Label, From: first.From, Until: last.lastWrite(), Gap: first.Gap}
+		if m, _ := state.Fleet.Server(last.Server); s.live[m.ID] == last && state.Groups[m.Group].Master == m.Addr {
+			r.Until = now.UnixMilli()
+		}
+		for _, e := range chain {
+			r.Bytes += e.Bytes
+		}
+		if aof.IsSnapshot(first.Files[0]) { // Redis 6.2 records no times
+			st.Stretches = append(st.Stretches, r)
+		}
+	}
+	return st
+}
+
+// chainsLocked returns the segments as sequences without a gap, ordered by server and age.
+func (s *Store) chainsLocked() (chains [][]*entry) {
+	segments := slices.DeleteFunc(slices.Clone(s.entries), func(e *entry) bool { return e.Server == "" })
+	slices.SortFunc(segments, func(a, b *entry) int { return cmp.Or(cmp.Compare(a.Server, b.Server), cmp.Compare(a.Number, b.Number)) })
+	for i, e := range segments {
+		if i == 0 || e.Gap != "" || segments[i-1].Server != e.Server || segments[i-1].Number != e.Number-1 {
+			chains = append(chains, nil)
+		}
+		chains[len(chains)-1] = append(chains[len(chains)-1], e)
+	}
+	return chains
+}
+
+// lastWrite returns the time at which the segment's last file was modified.
+func (e *entry) lastWrite() int64 { return modified(filepath.Join(e.dir, e.Files[len(e.Files)-1])) }

@@ -1,0 +1,147 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"codis/admin/internal/journal"
+	"codis/admin/internal/operation"
+	"codis/raftstore/topology"
+)
+
+func journalOperations() []Operation {
+	return []Operation{{
+		Name: "CODIS.JOURNAL", HTTP: "journal GET /journal", Do: operation.Read((*Ops).journal),
+		Help: "Show how far back the journal of each group reaches, its gaps and its disk use",
+		About: "Nodes keep the AOF files that their managed servers have replaced, for journal-max-age. Files on unreachable\n" +
+			"nodes are not counted. See codis docs journal.",
+		Examples: []string{"codis journal"},
+	}, {
+		Name: "CODIS.JOURNAL", Sub: "PURGE", HTTP: "purgeJournal DELETE /journal", Admin: true, Takes: TakesServers, Do: operation.Change((*Ops).journalPurge),
+		Help:     "Permanently delete the journal, and rewrite each AOF to remove deleted data from it",
+		Examples: []string{"codis journal purge"},
+	}}
+}
+
+// Journal describes the history that the nodes keep of their managed servers.
+type Journal struct {
+	operation.Named
+	MaxAgeSeconds int64              `json:"max_age_seconds" doc:"Value of the setting journal-max-age"`
+	Groups        List[JournalGroup] `json:"groups"`
+	Nodes         List[JournalNode]  `json:"nodes"`
+}
+
+// JournalGroup is the period that the journals of a group's servers cover together.
+type JournalGroup struct {
+	operation.Named
+	Group   int              `json:"group"`
+	Removed bool             `json:"removed" doc:"The group no longer exists"`
+	From    *int64           `json:"from" doc:"Unix milliseconds; null if no reachable node has a journal of the group"`
+	Until   *int64           `json:"until" doc:"Unix milliseconds"`
+	Bytes   int64            `json:"bytes" doc:"Size of the replaced files on all nodes"`
+	Gaps    List[JournalGap] `json:"gaps"`
+}
+
+// JournalGap is a period that the journal of none of a group's servers covers.
+type JournalGap struct {
+	operation.Named
+	From   int64  `json:"from" doc:"Unix milliseconds"`
+	Until  int64  `json:"until" doc:"Unix milliseconds"`
+	Reason string `json:"reason"`
+}
+
+// JournalNode describes the journal of one node.
+type JournalNode struct {
+	operation.Named
+	Node    string `json:"node"`
+	State   string `json:"state" enum:"ok,purging,failing,unreachable"`
+	Bytes   int64  `json:"bytes" doc:"Size of the replaced files"`
+	Problem string `json:"problem" doc:"Why the node cannot keep a server's files; empty if it can"`
+}
+
+func (o *Ops) journal(ctx context.Context, _ Caller, _ none) (Journal, error) {
+	s := o.cfg.Store.State()
+	j := Journal{MaxAgeSeconds: int64(s.Settings.Duration("journal-max-age").Seconds())}
+	var found map[string]journal.Status
+	if o.cfg.Safety.Journals != nil {
+		found = o.cfg.Safety.Journals(ctx)
+	}
+	stretches := map[string][]journal.Stretch{}
+	for id := range s.Groups {
+		stretches[s.Label(id)] = nil
+	}
+	for _, id := range sortedKeys(s.Nodes) {
+		status, reachable := found[id]
+		node := JournalNode{Node: id, State: "ok", Bytes: status.Bytes, Problem: status.Problem}
+		switch {
+		case !reachable:
+			node.State = "unreachable"
+		case status.Problem != "":
+			node.State = "failing"
+		case status.Purged < s.Journal.Purged:
+			node.State = "purging"
+		}
+		j.Nodes = append(j.Nodes, node)
+		for _, r := range status.Stretches {
+			stretches[r.Label] = append(stretches[r.Label], r)
+		}
+	}
+	for _, label := range sortedKeys(stretches) {
+		j.Groups = append(j.Groups, journalGroup(s, label, stretches[label]))
+	}
+	slices.SortStableFunc(j.Groups, func(a, b JournalGroup) int { return a.Group - b.Group })
+	return j, nil
+}
+
+// journalGroup merges the stretches of a group's servers.
+func journalGroup(s *topology.State, label string, stretches []journal.Stretch) (g JournalGroup) {
+	_, g.Group = topology.SplitLabel(label)
+	_, exists := s.Groups[g.Group]
+	g.Removed = !exists || s.Label(g.Group) != label
+	slices.SortFunc(stretches, func(a, b journal.Stretch) int { return cmp.Compare(a.From, b.From) })
+	for _, r := range stretches {
+		if g.Bytes += r.Bytes; g.From == nil {
+			g.From, g.Until = new(r.From), new(r.Until)
+		}
+		if r.From > *g.Until {
+			g.Gaps = append(g.Gaps, JournalGap{From: *g.Until, Until: r.From, Reason: cmp.Or(r.Gap, "the files were deleted")})
+		}
+		*g.Until = max(*g.Until, r.Until)
+	}
+	return g
+}
+
+// journalPurge waits until the reachable nodes have finished, or until shortly before its timeout.
+func (o *Ops) journalPurge(ctx context.Context, who Caller, _ none) (done Notes, err error) {
+	if err := o.propose(ctx, who, topology.JournalPurge{}); err != nil {
+		return done, err
+	}
+	nodes := map[string][]string{}
+	for end := time.Now().Add(o.cfg.AttachTimeout * 3 / 4); ; time.Sleep(200 * time.Millisecond) { // poll, because nodes send no notification
+		j, _ := o.journal(ctx, who, none{})
+		clear(nodes)
+		for _, node := range j.Nodes {
+			nodes[node.State] = append(nodes[node.State], node.Node)
+		}
+		if nodes["purging"] == nil || time.Now().After(end) || ctx.Err() != nil {
+			break
+		}
+	}
+	if pending := slices.Concat(nodes["purging"], nodes["failing"], nodes["unreachable"]); pending != nil {
+		done.Addf("the purge is not complete on %s; it continues once their servers are up, and CODIS.JOURNAL shows its state", strings.Join(pending, ", "))
+	}
+	if kept, _ := o.keptCopies(ctx, who, none{}); len(kept) > 0 {
+		done.Addf("%d kept copies remain, and may hold deleted data; CODIS.KEPT lists them", len(kept))
+	}
+	return done, nil
+}
+
+func (o *Ops) journalReports() map[string]journal.Status {
+	if o.cfg.Safety.JournalReports == nil {
+		return nil
+	}
+	return o.cfg.Safety.JournalReports()
+}

@@ -1,0 +1,180 @@
+package journal_test
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"syscall"
+	"testing"
+
+	"codis/admin"
+	"codis/admin/node/internal/nodetest"
+	"codis/router/resp"
+)
+
+// restart is one power loss in a group with a replica.
+type restart struct {
+	// cut runs with 1000 keys on both servers, and ends with all machines off.
+	cut func(c *cluster, master, replica server)
+	// keys is the number of keys in database 0 afterwards, and kept the number of kept copies.
+	keys, kept  int
+	replicaWins bool
+	rollback    bool
+}
+
+var restarts = map[string]restart{
+	"empty base file": {keys: 1000, kept: 1, replicaWins: true, cut: func(c *cluster, master, replica server) {
+		c.rewrite(master)
+		c.quiesce(master, replica)
+		c.powerOff()
+		nodetest.Must(c.T, os.Truncate(master.files("base")[0], 0))
+	}},
+	"hole in the base file": {keys: 1000, kept: 1, replicaWins: true, cut: func(c *cluster, master, replica server) {
+		c.rewrite(master)
+		c.quiesce(master, replica)
+		c.powerOff()
+		text := []byte(nodetest.ReadFile(c.T, master.files("base")[0]))
+		clear(text[4096:8192])
+		nodetest.Must(c.T, os.WriteFile(master.files("base")[0], text, 0o600))
+	}},
+	"damaged master and stale replica": {keys: 1000, kept: 1, replicaWins: true, rollback: true, cut: func(c *cluster, master, replica server) {
+		c.rewrite(master)
+		replica.signal(c.T, syscall.SIGSTOP)
+		c.do("SET", "lost", "v")
+		c.quiesce(master)
+		c.powerOff()
+		nodetest.Must(c.T, os.Truncate(master.files("base")[0], 100))
+	}},
+	"rewrite and flush with a stale replica": {keys: 0, cut: func(c *cluster, master, replica server) {
+		replica.signal(c.T, syscall.SIGSTOP)
+		c.Direct(master.Addr, "EVAL", "redis.call('SELECT',1) for i=1,1000 do redis.call('SET','k'..i,i) end", "0")
+		c.rewrite(master)
+		c.do("FLUSHDB")
+		c.powerOff()
+	}},
+	"cut during a rewrite": {keys: 1002, cut: func(c *cluster, master, replica server) {
+		c.Direct(master.Addr, "CONFIG", "SET", "rdb-key-save-delay", "100000")
+		c.Direct(master.Addr, "BGREWRITEAOF")
+		c.quiesce(replica)
+		replica.signal(c.T, syscall.SIGSTOP)
+		c.do("SET", "a", "v")
+		c.do("SET", "b", "v")
+		c.powerOff()
+	}},
+	"zeros on the replica": {keys: 1000, cut: func(c *cluster, _, replica server) {
+		c.powerOff()
+		appendZeros(c.T, replica.files("incr")[0])
+	}},
+	"zeros on both": {keys: 1000, cut: func(c *cluster, master, replica server) {
+		c.powerOff()
+		appendZeros(c.T, master.files("incr")[0])
+		appendZeros(c.T, replica.files("incr")[0])
+	}},
+	"no room for a copy": {keys: 1001, cut: func(c *cluster, master, replica server) {
+		c.Run("config set durability-replicas 1 kept-copy-max-bytes 1")
+		c.do("SET", "after the heartbeat", "v")
+		c.powerOff()
+	}},
+	"clean restart": {keys: 1001, cut: func(c *cluster, _, _ server) {
+		c.do("SET", "after the heartbeat", "v")
+		for _, p := range c.Nodes {
+			p.Kill()
+		}
+		for _, p := range c.Nodes {
+			nodetest.WantExit(c.T, 0, "", "server", "stop", "--dir", p.Dir)
+		}
+	}},
+	"flush in a script": {keys: 0, cut: func(c *cluster, _, _ server) {
+		c.do("EVAL", "redis.call('FLUSHDB')", "0")
+		c.powerOff()
+	}},
+	"torn master": {keys: 1001, replicaWins: true, cut: func(c *cluster, master, _ server) {
+		for _, p := range c.Nodes {
+			p.Kill()
+		}
+		conn := nodetest.Connect(c.T, resp.ClientOptions{Addr: master.Addr, Password: c.Password()})
+		nodetest.MustDo(c.T, conn, "SET", "torn", "v")
+		nodetest.MustDo(c.T, conn, "WAIT", "1", "0")
+		c.powerOff()
+		path := master.files("incr")[0]
+		nodetest.Must(c.T, os.Truncate(path, int64(len(nodetest.ReadFile(c.T, path))-3)))
+	}},
+}
+
+// TestRestartNeedsNoOperator runs the restarts one after another, each with the files that the previous one has left.
+func TestRestartNeedsNoOperator(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, 1)
+	servers := c.servers()
+	for _, name := range slices.Sorted(maps.Keys(restarts)) {
+		t.Log(name)
+		tt, master, replica := restarts[name], servers[0], servers[1]
+		c.do("FLUSHALL")
+		nodetest.FillKeys(t, c.addr, 1000)
+		c.quiesce(master, replica)
+		tt.cut(c, master, replica)
+		servers = c.powerOn()
+		kept := nodetest.KeptCopies(t, c.addr)
+		got := restart{keys: int(c.do("DBSIZE").Int), kept: len(kept), replicaWins: servers[0].ID == replica.ID, rollback: slices.Contains(c.warnings(), "data-rollback")}
+		if tt.cut = nil; fmt.Sprint(got) != fmt.Sprint(tt) {
+			t.Fatalf("%s: got %+v, want %+v\n%+v\n%s", name, got, tt, kept, c.Run("history"))
+		}
+		c.do("SET", "writes", "resume")
+		c.do("CODIS.CONFIG", "RESET", "durability-replicas", "kept-copy-max-bytes")
+		for _, copy := range kept {
+			c.do("CODIS.KEPT", "DEL", copy.ID)
+		}
+		if tt.rollback {
+			c.do("CODIS.GROUP", "ACK", "1")
+		}
+	}
+}
+
+// TestKilledMasterIsKeptOnlyWithOtherWrites fails over with writes after the last heartbeat.
+func TestKilledMasterIsKeptOnlyWithOtherWrites(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, 1)
+	c.Run("config set kept-copy-max-bytes 1")
+	for kept := range 2 {
+		servers := c.servers()
+		master, replica := servers[0], servers[1]
+		c.quiesce(master, replica)
+		conn := nodetest.Connect(t, resp.ClientOptions{Addr: master.Addr, Password: c.Password()})
+		cmds := [][]string{{"INCR", "replicated"}, {"WAIT", "1", "0"}}
+		if kept == 1 {
+			cmds = append(cmds, []string{"ACL", "DELUSER", "codis-replica"}, []string{"SET", "lost", "v"})
+		}
+		_, err := conn.Pipeline(t.Context(), cmds...)
+		nodetest.Must(t, err)
+		c.PowerOff(master.node)
+		c.Await("the failover", func(f admin.Fleet) bool { return nodetest.MasterNode(f, replica.node) != "" })
+		c.powerOn()
+		if list := nodetest.KeptCopies(t, c.addr); len(list) != kept || kept == 1 && load(t, list[0].Path).Do(t, "GET", "lost") != "v" {
+			t.Fatalf("got %+v, want %d copies", list, kept)
+		}
+	}
+}
+
+// TestOnlyCopyIsNotServedEmpty damages the base file of a server without a replica, and restarts it twice.
+func TestOnlyCopyIsNotServedEmpty(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, 0)
+	nodetest.FillKeys(t, c.addr, 10)
+	master := c.servers()[0]
+	c.rewrite(master)
+	c.powerOff()
+	nodetest.Must(t, os.Truncate(master.files("base")[0], 0))
+	for range 2 {
+		c.powerOff()
+		for _, p := range c.Nodes {
+			p.Start(t)
+		}
+		c.do("CODIS.CONFIG", "SET", "hold-deadline", "1s")
+		nodetest.AwaitWarning(t, c.addr, "master-empty", "are damaged")
+	}
+	c.Run("group replace 1 " + master.Addr + " --force")
+	if c.do("DBSIZE").Int != 0 || len(nodetest.KeptCopies(t, c.addr)) != 1 {
+		t.Errorf("got %+v", nodetest.KeptCopies(t, c.addr))
+	}
+}
