@@ -38,7 +38,7 @@ const (
 // hasHeartbeat reports whether a group needs heartbeats, which show which copy of its data is newest, and date the journal. Nodes
 // that predate state format 6 would count the heartbeat as a client key.
 func hasHeartbeat(s *topology.State, g topology.Group) bool {
-	return len(g.Servers) > 1 && s.Format >= 6 || s.Format >= topology.JournalFormat && s.Fleet.Manages(g.ID)
+	return len(g.Servers) > 1 && s.Format >= 6 || s.Journaled(g.ID)
 }
 
 // heartbeatWriter maintains the reserved keys of one group. Only one step uses it at a time.

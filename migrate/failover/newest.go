@@ -192,7 +192,7 @@ func (e evidence) rollback(c dataCopy) string {
 	switch h := c.at.Heartbeat; {
 	case c.at.Damaged():
 		return fmt.Sprintf("the newest copy, at %s, has only the writes before the damage in its files: %s", c.addr, c.at.Tail.Damage)
-	case c.at.Promoted < e.g.Promoted && (h == nil && !evicted || h != nil && h.Epoch < e.g.Promoted):
+	case c.at.Promoted < e.g.Promoted && (h == nil && !evicted && !(c.at.Tail != nil && c.at.Tail.Partial) || h != nil && h.Epoch < e.g.Promoted):
 		return fmt.Sprintf("the newest copy, at %s, predates the promotion of %s", c.addr, e.g.Master)
 	case e.predatesMigration(c):
 		return fmt.Sprintf("the newest copy, at %s, predates the last migration to this group; CODIS.FSCK REPAIR RESCUE recovers keys that the source still has", c.addr)

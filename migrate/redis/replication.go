@@ -69,7 +69,8 @@ func ParseReplication(info resp.Info) Replication {
 		r.LinkUp = info["master_link_status"] == "up"
 		r.Syncing = info["master_sync_in_progress"] == "1"
 		r.Rejected = info.Int("unexpected_error_replies")
-		r.Emptied = !r.LinkUp && r.Offset <= 1 && info.Int("master_repl_offset") > 1 && info["run_id"] != "" && len(ParseKeyspace(info)) == 0
+		r.Emptied = !r.LinkUp && r.Offset <= 1 && info.Int("master_repl_offset") > 1 && info["run_id"] != "" && len(ParseKeyspace(info)) == 0 &&
+			info["total_net_repl_input_bytes"] != "0" // Redis 8 also restores the offset when it loads an AOF without keys
 		r.Priority = 100 // the Redis default, used if the field is missing
 		if text, ok := info["slave_priority"]; ok {
 			r.Priority, _ = strconv.Atoi(text)
