@@ -42,6 +42,7 @@ func Apply(s *State, index uint64, c Command) (*State, Outcome) {
 	} else {
 		next.Epoch = index
 		next.restamp(s)
+		next.remember(s, c.At)
 		next.settleFleet()
 		next.settlePasswords()
 		if what := c.Body.describe(next); what != "" {

@@ -14,6 +14,26 @@ const CommandFormat = 1
 // MaxCommandSize bounds an encoded command, in bytes.
 const MaxCommandSize = 1 << 20
 
+// maxBulkSize bounds the commands that restore all users or rules at once. It is enough for every limit on those to be reached.
+const maxBulkSize = 512 << 20
+
+// sizeLimit returns the maximum encoded size of a type of command.
+func sizeLimit(typeName string) int {
+	if typeName == (RestoreDone{}).typeName() || typeName == (RulesImport{}).typeName() {
+		return maxBulkSize
+	}
+	return MaxCommandSize
+}
+
+// bulkFormat returns the format that a body needs for its size. Before JournalFormat, MaxCommandSize applied to all commands.
+func bulkFormat(b Body) Format {
+	const envelope = 4 << 10
+	if text, _ := json.Marshal(b); len(text) > MaxCommandSize-envelope {
+		return JournalFormat
+	}
+	return oldestFormat
+}
+
 // ErrUnknownCommand is returned for a log entry with an unknown format, type or field. The node must stop, because skipping the
 // entry would make its state diverge from its peers'.
 var ErrUnknownCommand = errors.New("unknown command")
@@ -78,15 +98,15 @@ func (c Command) Encode() ([]byte, error) {
 	if bytes.Contains(data, []byte(`\ufffd`)) {
 		return nil, fmt.Errorf("encode command %s: %w", c.Body.typeName(), ErrNotText)
 	}
-	if len(data) > MaxCommandSize {
-		return nil, fmt.Errorf("encode command %s: %d bytes, the limit is %d", c.Body.typeName(), len(data), MaxCommandSize)
+	if limit := sizeLimit(c.Body.typeName()); len(data) > limit {
+		return nil, fmt.Errorf("encode command %s: %d bytes, the limit is %d", c.Body.typeName(), len(data), limit)
 	}
 	return data, nil
 }
 
 // DecodeCommand is the inverse of Encode. All errors wrap ErrUnknownCommand.
 func DecodeCommand(data []byte) (Command, error) {
-	if len(data) > MaxCommandSize {
+	if len(data) > maxBulkSize {
 		return Command{}, fmt.Errorf("%w: %d bytes", ErrUnknownCommand, len(data))
 	}
 	// Decode the format and type first, so that the error can name them if a newer version wrote the entry.
@@ -96,6 +116,9 @@ func DecodeCommand(data []byte) (Command, error) {
 	}
 	if err := json.Unmarshal(data, &head); err != nil {
 		return Command{}, fmt.Errorf("%w: %w", ErrUnknownCommand, err)
+	}
+	if len(data) > sizeLimit(head.Type) {
+		return Command{}, fmt.Errorf("%w: %d bytes", ErrUnknownCommand, len(data))
 	}
 	decode := decoders[head.Type]
 	if head.Format != CommandFormat || decode == nil {
@@ -125,7 +148,8 @@ var decoders = tableOf(
 	bodyOf[PromotionBegin](), bodyOf[PromotionDone](), bodyOf[PromotionAbandon](), bodyOf[ForkMeasured](), bodyOf[ForkBounded](), bodyOf[GroupNote](),
 	bodyOf[LayoutSet](), bodyOf[ManagedAdd](), bodyOf[ManagedAdvance](), bodyOf[ManagedGroupDel](), bodyOf[ManagedMove](), bodyOf[NodeReset](),
 	bodyOf[ReplicaDiverged](), bodyOf[GroupRollback](), bodyOf[GroupIdentity](),
-	bodyOf[JournalPurge](), bodyOf[BackupDone](), bodyOf[RestoreDone](), bodyOf[RotationBegin](), bodyOf[RotationAdvance](),
+	bodyOf[JournalPurge](), bodyOf[RewindNote](), bodyOf[FlushNote](),
+	bodyOf[BackupDone](), bodyOf[RestoreDone](), bodyOf[RotationBegin](), bodyOf[RotationAdvance](),
 	bodyOf[SiteStandby](), bodyOf[SitePromote](), bodyOf[MasterAdopt](), bodyOf[SlotsConfirm](), bodyOf[SlotsRevert](), bodyOf[JobSkipStandby](),
 	bodyOf[JobCreate](), bodyOf[JobSetState](), bodyOf[JobLimit](), bodyOf[JobForce](), bodyOf[JobReport](),
 	bodyOf[SlotsHold](), bodyOf[SlotsMigrate](), bodyOf[SlotsReverse](), bodyOf[SlotsForced](), bodyOf[SlotsRelease](), bodyOf[SlotsDone](), bodyOf[SlotsCleaned](),

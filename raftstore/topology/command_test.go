@@ -16,7 +16,8 @@ func bodies() []Body {
 	moves := []SlotMove{{Start: 1, End: 2, From: 7, To: 8}}
 	return []Body{
 		ClusterInit{ClusterID: "c1", Node: node, Format: StateFormat}, NodeJoin{Node: node}, NodeAnnounce{Node: node},
-		JournalPurge{}, NodeRemove{ID: "n1"}, NodeSetVoter{ID: "n1", Voter: true, Reason: "r"}, FormatRaise{Format: StateFormat},
+		JournalPurge{}, RewindNote{Text: "t"}, FlushNote{At: 1, DB: new(2), Repeats: 3},
+		NodeRemove{ID: "n1"}, NodeSetVoter{ID: "n1", Voter: true, Reason: "r"}, FormatRaise{Format: StateFormat},
 		AffinitiesSet{Affinities: []Affinity{{Kind: AffinityScript, Keys: []KeyPrefix{{DB: 1, Prefix: "q:"}}, Scripts: []string{"f"}}}},
 		LayoutSet{Layout: Layout{Replicas: 1, Password: "p", Task: Task{Places: []Place{{Group: 1, Node: "n1"}}, ID: 1, Kind: TaskScale, State: JobRunning, Add: []int{1}}}, Note: "n"},
 		ManagedAdd{Server: ManagedServer{ID: "a", Node: "n1", Addr: "127.0.0.1:7003", Group: 1, Phase: ServerNew}},

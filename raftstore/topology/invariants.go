@@ -37,6 +37,7 @@ func (s *State) CheckInvariants() error {
 		bad("settings: %w", err)
 	}
 	s.checkHistory(bad)
+	s.checkJournal(bad)
 	return errors.Join(errs...)
 }
 

@@ -230,9 +230,9 @@ func (b RulesImport) typeName() string { return "rules-import" }
 
 func (b RulesImport) since() Format {
 	if slices.ContainsFunc(b.Rules, func(r Rule) bool { return r.Replaces != nil }) {
-		return 7
+		return max(7, bulkFormat(b))
 	}
-	return 6
+	return max(6, bulkFormat(b))
 }
 
 func (b RulesImport) describe(*State) string {
