@@ -8,6 +8,7 @@ import (
 	"codis/migrate/fence"
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
+	"codis/migrate/redis"
 	"codis/migrate/tasks"
 	"codis/raftstore/topology"
 )
@@ -83,11 +84,24 @@ func (r *run) dropCopies(ctx context.Context, t task, group int, drop func() (in
 	case err != nil:
 		return 0, err
 	case !keep:
+		if err := r.markCutover(ctx, group); err != nil {
+			return 0, err
+		}
 		return drop()
 	}
 	_, err := r.c.propose(ctx, topology.GroupNote{Group: t.from, Text: fmt.Sprintf(
 		"the keys that job %d migrated to group %d were not deleted here, because that group may have lost them; CODIS.FSCK REPAIR RESCUE moves them again", t.job, t.to)})
 	return 0, err
+}
+
+// markCutover writes the time of a switch to a group's journal, after the target has the keys and before the source deletes them. A
+// rewind then finds them in the group that owned them at its time.
+func (r *run) markCutover(ctx context.Context, group int) error {
+	s := r.c.store.State()
+	if !s.Journaled(group) {
+		return nil
+	}
+	return redis.Mark(ctx, redis.TargetFor(s, group, s.Groups[group].Master), fence.EventCutover, s.Journal.LastChange())
 }
 
 // keepsSource reports whether a batch's target may have lost the migrated keys since the cutover. It returns an error

@@ -118,6 +118,7 @@ func (b *batch) execute(ctx context.Context, s *topology.State, unfollowed bool)
 		return err
 	}
 	b.c.progressOf(b.job).postponed.remove(&b.slots)
+	_ = b.markCutover(ctx, b.to) // without it, a rewind relies on the server's clock
 	if c := b.claims; c != nil {
 		if now, _ := b.c.store.State().Jobs[b.job].Batch(b.epoch); now.Unconfirmed != nil {
 			return tasks.ErrStale // a takeover may undo the switch, and then needs the claims; the cleanUp task finishes the batch
@@ -139,6 +140,9 @@ func (b *batch) execute(ctx context.Context, s *topology.State, unfollowed bool)
 	}
 	if b.mover.Followers() < len(s.Groups[b.from].Local().Servers)-1 { // a replica that has reconnected also needs the deletions
 		b.mover.SetFollowers(len(b.inSyncReplicas(ctx, s, b.from)[b.from]))
+	}
+	if err := b.markCutover(ctx, b.from); err != nil {
+		return err
 	}
 	return b.mover.Unlink(ctx) // even if the job has been cancelled since the switch
 }

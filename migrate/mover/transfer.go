@@ -88,6 +88,14 @@ func (v Value) Dump() (payload []byte, expiry int64) {
 	return pipeline.Text(v.item.value), v.item.expiry
 }
 
+// Memory returns the size of the key on the source, in bytes, or 0 if that is unknown.
+func (v Value) Memory() int64 {
+	if v.item.memory >= unknownSize {
+		return 0
+	}
+	return v.item.memory
+}
+
 // Commands returns the commands that replace the key on the destination.
 func (v Value) Commands() ([][][]byte, error) {
 	if _, err := v.t.transaction(v.db, nil, []item{v.item}); err != nil {

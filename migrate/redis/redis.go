@@ -125,3 +125,16 @@ func killConnections(ctx context.Context, c *resp.Client, nodes []string) (int, 
 	}
 	return killed, nil
 }
+
+// Mark writes a marker with a time in Unix milliseconds to a master; see fence.MarkerKey. It changes no key.
+func Mark(ctx context.Context, t Target, event fence.Event, at int64) error {
+	c, err := Dial(ctx, t)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	if _, err := c.Do(ctx, fence.Marker(event, at)...); err != nil {
+		return Explain(t.Addr, err)
+	}
+	return nil
+}
