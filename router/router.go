@@ -103,7 +103,7 @@ type Config struct {
 	Acked func(epoch uint64)
 	// State, if non-nil, returns the node's latest topology, which may not have reached SetState yet.
 	State func() *topology.State
-	// Propose changes the replicated state, to record which keys are used together. It may be nil.
+	// Propose changes the replicated state, to record flushes and which keys are used together. It may be nil.
 	Propose func(context.Context, topology.Command) (topology.Outcome, error)
 	// AskNodes sends a query to the Answer method of all other nodes' routers, and yields the replies as they arrive. It must be
 	// safe for concurrent use. It is nil if there are no other nodes.
@@ -153,6 +153,7 @@ type Router struct {
 	functionMonitors functionMonitors
 	// affinities records which keys of different slots are used together.
 	affinities *affinity.Recorder
+	flushes    flushLog
 	watchGrace time.Duration
 	// files is the number of file descriptors available for clients. warnedOf is the last maxclients value that triggered a warning
 	// about too few descriptors.
@@ -234,7 +235,7 @@ func New(cfg Config, admin Admin) (*Router, error) {
 	}
 	r.samples.Dial, r.samples.Spawn, r.commands.Dial = r.dialTool, r.spawn, r.dialTool
 	r.token = strconv.FormatUint(rand.Uint64(), 36)
-	r.affinities = affinity.NewRecorder()
+	r.affinities, r.flushes.wake = affinity.NewRecorder(), make(chan struct{}, 1)
 	r.watchGrace = defaultWatchGrace
 	r.drainedEpochs = make([]uint64, cfg.Loops)
 	r.ctx, r.cancel = context.WithCancel(context.Background())
@@ -310,6 +311,7 @@ func (r *Router) Start(ctx context.Context) error {
 	r.spawn(r.releaseMemory)
 	if r.cfg.Propose != nil {
 		r.spawn(func(ctx context.Context) { r.affinities.Save(ctx, r.cfg.Propose) })
+		r.spawn(r.recordFlushes)
 	}
 	return nil
 }
@@ -367,7 +369,7 @@ func (r *Router) SetHealth(health map[string]Health) {
 func (r *Router) publishLocked() {
 	t := routing.NewTable(r.state, r.health, r.location())
 	if t.Users = r.table.Load().Users; !maps.Equal(t.Users.Texts, r.state.Users) {
-		t.Users = routing.ParseUsers(r.state.Users, r.log)
+		t.Users = routing.ParseUsers(r.state.Users, t.Users, r.log)
 	}
 	if was := r.table.Load().Placement; reflect.DeepEqual(was, t.Placement) {
 		t.Placement = was

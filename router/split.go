@@ -338,6 +338,11 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 	q := sp.newJoined(s, cmd, parts)
 	if cmd.Flags.Has(command.FlagFlush) {
 		l.enter(q, everySlot)
+		f := newFlush(s, cmd, s.db)
+		for i := range pieces {
+			f.mark(pieces[i].b)
+		}
+		l.r.flushes.add(f)
 	}
 	for i := range pieces {
 		pieces[i].b.send(sp.newPart(q, i), frame)

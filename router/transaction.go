@@ -106,9 +106,11 @@ type transaction struct {
 
 // queued is one command of a transaction.
 type queued struct {
-	cmd  *command.Command
-	slot int // noSlot if it has no key
-	end  int // the command's end offset in frames
+	// flush is set for FLUSHALL and FLUSHDB, just before EXEC.
+	flush *flush
+	cmd   *command.Command
+	slot  int // noSlot if it has no key
+	end   int // the command's end offset in frames
 	// db is the database that the command runs in or selects.
 	db int
 	// scan is set if the reply has a cursor. script is the SHA1 of the script to run, if any.
@@ -399,6 +401,13 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 			l.scripts.ensureLoaded(b, sha)
 		}
 	}
+	var flushes []flush
+	for _, i := range commands {
+		if f := tx.commands[i].flush; f != nil {
+			flushes = append(flushes, *f)
+			f.mark(b)
+		}
+	}
 	var edits replyEdits
 	l.frame, edits = tx.appendFrames(l.frame[:0], b, commands)
 	for range 1 + len(commands) + len(edits.hidden) {
@@ -417,6 +426,11 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		}
 	}
 	q.then = func(l *loop, q *request, reply []byte) {
+		for _, f := range flushes {
+			if n, _, ran := resp.ArrayLen(reply); ran && n >= 0 || q.lost {
+				l.r.flushes.add(f)
+			}
+		}
 		switch {
 		case refusal != nil && resp.IsError(reply):
 			reply = append([]byte("-EXECABORT Transaction discarded because of: "), refusal...)

@@ -73,6 +73,7 @@ func (c *queued) prepareServerWide(s *session, exec *command.Command, b *backend
 	unchanged := func(reply []byte) []byte { return reply }
 	switch c.cmd.Name {
 	case "flushdb", "flushall": // a flush also affects paused slots
+		c.flush = new(newFlush(s, c.cmd, c.db))
 		return s.awaitSlot(exec, everySlot)
 	case "script|load":
 		s.l.r.scripts.AddLoaded(args[2])

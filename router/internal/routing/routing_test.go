@@ -179,7 +179,7 @@ func TestWaitCountsOnlyMembers(t *testing.T) {
 
 func TestParseUsersOmitsUnknownRules(t *testing.T) {
 	t.Parallel()
-	users := ParseUsers(map[string]string{"ann": "on nopass", "bob": "on future-rule"}, slog.New(slog.DiscardHandler))
+	users := ParseUsers(map[string]string{"ann": "on nopass", "bob": "on future-rule"}, new(Users), slog.New(slog.DiscardHandler))
 	if got := slices.Collect(maps.Keys(users.ByName)); !slices.Equal(got, []string{"ann"}) {
 		t.Errorf("got users %q, want only ann", got)
 	}

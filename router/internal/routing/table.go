@@ -92,6 +92,8 @@ type Table struct {
 	Distant []int
 	// Relabel holds, by group, the command that restores the group's label and last promotion epoch after a flush.
 	Relabel map[int][]byte
+	// Journaled reports whether a group has a journal. It is not for the hot path.
+	Journaled func(group int) bool
 	// Members holds the replicas that count for WAIT, by group.
 	Members map[int]Members
 	// Masters lists the masters of all groups, and Owners the masters of groups that own slots.
@@ -157,7 +159,7 @@ func NewTable(s *topology.State, health map[string]Health, here Location) *Table
 		Relabel:  map[int][]byte{},
 		Limits:   newLimits(s.Settings),
 	}
-	t.Stamps, t.Placement = s.Stamps, s.Placement()
+	t.Stamps, t.Placement, t.Journaled = s.Stamps, s.Placement(), s.Journaled
 	t.Version, t.RESP3 = oldestVersion(s)
 	t.Databases, _ = s.Databases()
 	auth := topology.Credentials{
@@ -370,10 +372,14 @@ type Users struct {
 	ByName map[string]*acl.User
 }
 
-// ParseUsers omits users whose rules this version cannot parse, so they cannot authenticate.
-func ParseUsers(texts map[string]string, log *slog.Logger) *Users {
+// ParseUsers omits users whose rules this version cannot parse, so they cannot authenticate. It reuses the unchanged users of before.
+func ParseUsers(texts map[string]string, before *Users, log *slog.Logger) *Users {
 	u := &Users{Texts: texts, ByName: make(map[string]*acl.User, len(texts))}
 	for name, text := range texts {
+		if same := before.ByName[name]; same != nil && before.Texts[name] == text {
+			u.ByName[name] = same
+			continue
+		}
 		one, err := acl.Parse(name, text)
 		if err != nil {
 			log.Error("cannot parse ACL rules, the user cannot authenticate on this node", "user", name, "error", err)
