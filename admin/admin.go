@@ -287,7 +287,7 @@ type none struct{}
 // Operations returns all operations, in the order of CODIS.HELP.
 func Operations() []*Operation {
 	var list []*Operation
-	for _, topic := range [][]Operation{infoOperations(), slotOperations(), nodeOperations(), drainOperations(), groupOperations(), keptOperations(), journalOperations(), scaleOperations(), serverOperations(), assignOperations(),
+	for _, topic := range [][]Operation{infoOperations(), slotOperations(), nodeOperations(), drainOperations(), groupOperations(), keptOperations(), journalOperations(), rewindOperations(), scaleOperations(), serverOperations(), assignOperations(),
 		migrateOperations(), colocateOperations(), suggestOperations(), jobOperations(), fsckOperations(), settingOperations(), userOperations(), secretOperations(), siteOperations(), historyOperations(), requestOperations(), importOperations(), backupOperations(), restoreOperations(), helpOperations()} {
 		for _, op := range topic {
 			op.Args = operation.ArgsOf(op.Do.Request, nil)

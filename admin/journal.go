@@ -30,6 +30,7 @@ func journalOperations() []Operation {
 type Journal struct {
 	operation.Named
 	MaxAgeSeconds int64              `json:"max_age_seconds" doc:"Value of the setting journal-max-age"`
+	From          *int64             `json:"from" doc:"Earliest time to which the cluster can be rewound, in Unix milliseconds; null if there is none"`
 	Groups        List[JournalGroup] `json:"groups"`
 	Nodes         List[JournalNode]  `json:"nodes"`
 }
@@ -43,6 +44,7 @@ type JournalGroup struct {
 	Until   *int64           `json:"until" doc:"Unix milliseconds"`
 	Bytes   int64            `json:"bytes" doc:"Size of the replaced files on all nodes"`
 	Gaps    List[JournalGap] `json:"gaps"`
+	label   string
 }
 
 // JournalGap is a period that the journal of none of a group's servers covers.
@@ -59,6 +61,7 @@ type JournalNode struct {
 	Node    string `json:"node"`
 	State   string `json:"state" enum:"ok,purging,failing,unreachable"`
 	Bytes   int64  `json:"bytes" doc:"Size of the replaced files"`
+	Free    int64  `json:"free_bytes" doc:"Disk space that is free or holds the journal, less a reserve"`
 	Problem string `json:"problem" doc:"Why the node cannot keep a server's files; empty if it can"`
 }
 
@@ -75,7 +78,7 @@ func (o *Ops) journal(ctx context.Context, _ Caller, _ none) (Journal, error) {
 	}
 	for _, id := range sortedKeys(s.Nodes) {
 		status, reachable := found[id]
-		node := JournalNode{Node: id, State: "ok", Bytes: status.Bytes, Problem: status.Problem}
+		node := JournalNode{Node: id, State: "ok", Bytes: status.Bytes, Free: status.Free, Problem: status.Problem}
 		switch {
 		case !reachable:
 			node.State = "unreachable"
@@ -93,11 +96,15 @@ func (o *Ops) journal(ctx context.Context, _ Caller, _ none) (Journal, error) {
 		j.Groups = append(j.Groups, journalGroup(s, label, stretches[label]))
 	}
 	slices.SortStableFunc(j.Groups, func(a, b JournalGroup) int { return a.Group - b.Group })
+	if first, found := j.nearest(s, 0); found {
+		j.From = &first
+	}
 	return j, nil
 }
 
 // journalGroup merges the stretches of a group's servers.
 func journalGroup(s *topology.State, label string, stretches []journal.Stretch) (g JournalGroup) {
+	g.label = label
 	_, g.Group = topology.SplitLabel(label)
 	_, exists := s.Groups[g.Group]
 	g.Removed = !exists || s.Label(g.Group) != label

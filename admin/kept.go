@@ -7,6 +7,7 @@ import (
 
 	"codis/admin/internal/journal"
 	"codis/admin/internal/operation"
+	"codis/admin/internal/scratch"
 	"codis/migrate/failover"
 	"codis/raftstore/topology"
 )
@@ -43,6 +44,9 @@ type Safety struct {
 	// without blocking. Both are keyed by node ID.
 	Journals       func(context.Context) map[string]journal.Status
 	JournalReports func() map[string]journal.Status
+	// Locate returns the sources that the reachable nodes have for a moment. Load returns nil if the request's node is unreachable.
+	Locate func(context.Context, journal.Moment) []journal.Source
+	Load   func(context.Context, RewindLoad) *scratch.Status
 }
 
 func (o *Ops) assess(ctx context.Context, group int, step failover.Step) failover.Assessment {

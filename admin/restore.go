@@ -50,12 +50,18 @@ type RestorePlan struct {
 	RunIDs map[string]string `json:"run_ids,omitempty"`
 }
 
+// MaxRestoreDatabases bounds the databases of restored managed servers. Redis allocates all of them when it starts.
+const MaxRestoreDatabases = 1 << 14
+
 func parseRestorePlan(text Document) (p RestorePlan, err error) {
 	if err := json.Unmarshal([]byte(text), &p); err != nil {
 		return p, operation.BadArg("cannot parse the restore plan: %v", err)
 	}
 	if len(p.Groups) < 1 || len(p.Groups) > topology.MaxGroupID || p.Replicas < 0 || p.Replicas > maxReplicas || p.Databases < 1 {
 		return p, operation.BadArg("a restore needs at least one group and one database, and 0 to %d replicas", maxReplicas)
+	}
+	if p.Databases > MaxRestoreDatabases {
+		return p, operation.BadArg("managed servers can have at most %d databases, of which clients can use %d", MaxRestoreDatabases, topology.MaxDatabases)
 	}
 	return p, nil
 }

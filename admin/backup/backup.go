@@ -1,5 +1,6 @@
 // Package backup saves a point-in-time snapshot of a whole cluster to a directory, verifies such
-// a directory, and restores it onto new managed servers or empty external ones. It implements `codis backup` and `codis restore`.
+// a directory, and restores it onto new managed servers or empty external ones. It also restores keys of a running cluster from the
+// journal, a backup or a kept copy. It implements `codis backup`, `codis restore` and `codis rewind`.
 //
 // It acts as a replica to read a server's data, and as a master to load it. The files are therefore
 // plain RDB files that include expiries, functions and all databases.
@@ -29,10 +30,14 @@ var (
 	ErrMismatch = errors.New("does not match the backup")
 )
 
-// Config configures Save, Verify and Restore.
+// Config configures Save, Verify, Restore and Rewind.
 type Config struct {
 	// Dir is the backup directory.
 	Dir string
+	// At, if set, makes Save and Rewind take the data of this time from the journal.
+	At time.Time
+	// Executable, if set, is the Redis server with which Rewind loads files on this machine.
+	Executable string
 	// Keep, if positive, makes Create use a new subdirectory of Dir and retain this many backups.
 	Keep int
 	// Groups, if set, makes Restore distribute the slots evenly over these groups instead of the

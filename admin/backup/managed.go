@@ -38,7 +38,7 @@ type managedRestore struct {
 
 // planFor returns the cluster to create from a backup.
 func (c Config) planFor(b *contents) admin.RestorePlan {
-	p := admin.RestorePlan{Slots: b.table.Slots, Rules: b.table.Rules, Users: b.users, Settings: b.table.Settings, Databases: cmp.Or(c.Databases, b.layout.Databases, 16)}
+	p := admin.RestorePlan{Slots: b.table.Slots, Rules: b.table.Rules, Users: b.users, Settings: b.table.Settings, Databases: cmp.Or(c.Databases, min(b.layout.Databases, admin.MaxRestoreDatabases), 16)}
 	for _, g := range groupsOf(b.table) {
 		p.Replicas = max(p.Replicas, len(g.Replicas))
 	}
@@ -232,6 +232,9 @@ func (m *managedRestore) connect(ctx context.Context, status admin.RestoreStatus
 		if err := m.chooseFiles(secure.Files{Cert: status.CertFile, Key: status.KeyFile}); err != nil {
 			return err
 		}
+		if m.tls.Cert == "" {
+			m.reportf("%s", unencrypted)
+		}
 	}
 	groups, ids := make([]group, len(m.plan.Groups)), map[string]string{}
 	for _, s := range status.Servers {
@@ -249,24 +252,33 @@ func (m *managedRestore) connect(ctx context.Context, status admin.RestoreStatus
 	return nil
 }
 
+const unencrypted = "warning: this machine has no server certificate, so it sends the data to the servers without TLS; to encrypt it, pass a node's certificate with --cert and --key"
+
 // chooseFiles replaces the TLS files that only the nodes' machines have. The certificate is the one that the feed presents, so the
-// servers must accept it from a master.
-func (m *managedRestore) chooseFiles(node secure.Files) error {
-	ca := m.tls.CA
+// servers must accept it from a master. There is none if this machine has none.
+func (c *Config) chooseFiles(node secure.Files) error {
+	ca := c.tls.CA
 	if err := (secure.Client{On: true, Files: secure.Files{CA: ca}}).Check(); err != nil {
-		if ca = m.Files.CA; ca == "" {
+		if ca = c.Files.CA; ca == "" {
 			return fmt.Errorf("cannot verify the servers from this machine: %w; pass their CA certificate with --cacert", err)
 		}
 	}
-	for _, f := range []secure.Files{m.tls.Files, node, m.Files} {
+	for _, f := range []secure.Files{c.tls.Files, node, c.Files} {
 		if f.CA = ca; f.CheckServer() == nil {
-			m.tls.Files = f
+			c.tls.Files = f
 			return nil
 		}
 	}
-	m.tls.Files = secure.Files{CA: ca}
-	m.reportf("warning: this machine has no server certificate, so it sends the data to the servers without TLS; to encrypt it, pass a node's certificate with --cert and --key")
+	c.tls.Files = secure.Files{CA: ca}
 	return nil
+}
+
+// useTLS adopts the cluster's TLS settings for its servers. Files that are not on this machine are replaced.
+func (c *Config) useTLS(e admin.Export) error {
+	if c.tls = tlsOf(e); !c.tls.On || c.tls.Check() == nil && c.tls.Cert != "" {
+		return nil
+	}
+	return c.chooseFiles(secure.Files{})
 }
 
 // cancel makes the nodes remove the servers, and adds the outcome to the error that caused it. It returns nil if the restore turns

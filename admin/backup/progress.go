@@ -30,13 +30,20 @@ func (c Config) step(name string, work func(*meter) error) error {
 		amount := ""
 		if total := m.total.Load(); total > 0 {
 			amount = fmt.Sprintf(": %s of %s", bytesize.Format(m.done.Load()), bytesize.Format(total))
+		} else if planned := m.planned.Load(); planned > 0 {
+			amount = fmt.Sprintf(": %d of %d keys", m.keys.Load(), planned)
+		} else if keys := m.keys.Load(); keys > 0 {
+			amount = fmt.Sprintf(": %d keys", keys)
 		}
 		c.reportf("%s%s (%v)", name, amount, time.Since(start).Round(time.Second))
 	}
 }
 
-// meter counts the bytes of a step.
-type meter struct{ done, total atomic.Int64 }
+// meter counts the bytes of a step, or its keys.
+type meter struct {
+	done, total   atomic.Int64
+	keys, planned atomic.Int64
+}
 
 // reader returns the next size bytes of r. It counts them, and fails once ctx is cancelled.
 func (m *meter) reader(ctx context.Context, r io.Reader, size int64) io.Reader {

@@ -99,10 +99,15 @@ func (r *restorer) reshard(ctx context.Context) error {
 	if err := r.resharder.finish(cmp.Or(stage.rdbVersion, r.resharder.old[0].format.Version)); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(stage.facts.Modules, func(name string) bool { return name != "lua" && name != "vectorset" }) {
+	if hasModuleData(stage.facts.Modules) {
 		r.backup.warnf("module data outside keys, such as search index definitions, is not restored onto different groups; create it again")
 	}
 	return each(r.loaded, func(s *server) error { return s.recheck(ctx) })
+}
+
+// hasModuleData reports whether a server with these modules may have data outside its keys.
+func hasModuleData(modules []string) bool {
+	return slices.ContainsFunc(modules, func(name string) bool { return name != "lua" && name != "vectorset" })
 }
 
 // flushSynchronously makes a server free one file's data before it loads the next, which Valkey does not do by default.
@@ -126,8 +131,14 @@ func (r *restorer) split(ctx context.Context, s *server, f *dataFile, m *meter) 
 	if err := s.load(ctx, r.path(rdbName(f.Group)), m); err != nil {
 		return err
 	}
-	if err := r.resharder.read(ctx, s); err != nil {
+	orphans, err := r.resharder.read(ctx, s.target, m, func(db int, key []byte) bool {
+		return r.resharder.was[r.resharder.placement.Slot(db, key)] == f.Group
+	})
+	if err != nil {
 		return err
+	}
+	if orphans > 0 {
+		s.notef("warning: skipped %d keys of %s in slots that its group did not serve; to recover them, restore onto the backup's own groups and run `codis fsck`", orphans, rdbName(f.Group))
 	}
 	// A replica starts the next full sync only for a new master address.
 	next, err := newFeed(s.target.Addr)
@@ -138,73 +149,88 @@ func (r *restorer) split(ctx context.Context, s *server, f *dataFile, m *meter) 
 	return err
 }
 
-// read distributes the data that a server has loaded. The server is still a replica, so no key changes or expires.
-func (r *resharder) read(ctx context.Context, s *server) error {
-	loaded, err := audit.Take(ctx, s.target)
+// read distributes the data that a server has loaded, and returns the number of client keys that it skipped because they were not
+// owned. The server is still a replica, so no key changes or expires.
+func (r *resharder) read(ctx context.Context, t redis.Target, m *meter, owned func(db int, key []byte) bool) (orphans int64, err error) {
+	loaded, err := audit.Take(ctx, t)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	t := s.target
 	c, err := pipeline.Dial(ctx, t.Options("", 0, idleLimit))
 	if err != nil {
-		return err
+		return 0, err
 	}
 	defer c.Close()
-	var orphans int64
 	for _, db := range slices.Sorted(maps.Keys(loaded.Keyspace)) {
-		var persistent int64
-		if err := readOnce(ctx, c, db, loaded.Keyspace[db], func(v mover.Value) error {
-			if _, expiry := v.Dump(); expiry < 0 {
-				persistent++
-			}
-			switch slot := r.placement.Slot(db, v.Key()); {
+		if _, err := readOnce(ctx, c, selection{db: db, count: loaded.Keyspace[db]}, func(v mover.Value) error {
+			switch m.keys.Add(1); {
 			case fence.IsReserved(v.Key()):
-			case r.was[slot] != s.file.Group:
+			case !owned(db, v.Key()):
 				orphans++
 			default:
-				return r.add(r.now[slot]-1, db, v)
+				return r.add(r.now[r.placement.Slot(db, v.Key())]-1, db, v)
 			}
 			return nil
 		}); err != nil {
-			return err
-		}
-		if want := loaded.Keyspace[db].Persistent(); persistent != want {
-			return fmt.Errorf("server %s %w: it returned %d of the %d keys without a TTL in database %d", t.Addr, ErrMismatch, persistent, want, db)
+			return 0, err
 		}
 	}
-	if orphans > 0 {
-		s.notef("warning: skipped %d keys of %s in slots that its group did not serve; to recover them, restore onto the backup's own groups and run `codis fsck`", orphans, rdbName(s.file.Group))
-	}
-	return r.readFunctions(ctx, c)
+	return orphans, r.readFunctions(ctx, c)
 }
 
-// readOnce reads every key of a database exactly once. SCAN may return a key twice, and Redis exits when it loads an RDB file with
-// a duplicate key.
-func readOnce(ctx context.Context, c *pipeline.Conn, db int, count audit.Count, visit func(mover.Value) error) error {
+// keySet holds hashes of key names.
+type keySet map[[12]byte]struct{}
+
+// add reports whether the key is new.
+func (s keySet) add(key []byte) bool {
+	sum, before := sha256.Sum256(key), len(s)
+	s[[12]byte(sum[:])] = struct{}{}
+	return len(s) > before
+}
+
+// selection describes the keys to read from one database.
+type selection struct {
+	db int
+	// count describes the whole database.
+	count audit.Count
+	// match is a pattern, or empty for all keys. big selects the keys that are only listed; the zero value selects none.
+	match string
+	big   fence.Limits
+}
+
+// readOnce reads every selected key exactly once, and returns the names of the big ones. SCAN may return a key twice, and Redis exits
+// when it loads an RDB file with a duplicate key.
+func readOnce(ctx context.Context, c *pipeline.Conn, s selection, visit func(mover.Value) error) (big [][]byte, err error) {
 	reader, err := mover.NewReader(ctx, c, mover.Format{})
 	if err == nil {
-		err = c.Select(ctx, db)
+		err = c.Select(ctx, s.db)
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	seen := make(map[[12]byte]struct{}, count.Keys)
-	for names, err := range redis.Scan(ctx, c.One, 1000) {
+	seen, options, persistent := keySet{}, []string{"MATCH", s.match}, int64(0)
+	if s.match == "" {
+		seen, options = make(keySet, s.count.Keys), nil
+	}
+	for names, err := range redis.Scan(ctx, c.One, 1000, options...) {
 		if err != nil {
-			return err
+			return nil, err
 		}
-		batch := mover.Batch{DB: db, Persistent: count.Expires == 0}
-		for _, name := range names {
-			sum, before := sha256.Sum256(name), len(seen)
-			if seen[[12]byte(sum[:])] = struct{}{}; len(seen) > before {
-				batch.Keys = append(batch.Keys, name)
+		batch := mover.Batch{DB: s.db, Persistent: s.count.Expires == 0, Big: s.big, Keys: slices.DeleteFunc(names, func(name []byte) bool { return !seen.add(name) })}
+		skipped, err := reader.Read(ctx, batch, func(v mover.Value) error {
+			if _, expiry := v.Dump(); expiry < 0 {
+				persistent++
 			}
-		}
-		if _, err := reader.Read(ctx, batch, visit); err != nil {
-			return err
+			return visit(v)
+		})
+		if big = append(big, skipped...); err != nil {
+			return nil, err
 		}
 	}
-	return nil
+	if want := s.count.Persistent(); s.match == "" && (persistent > want || persistent+int64(len(big)) < want) {
+		return nil, fmt.Errorf("server %s %w: it returned %d of the %d keys without a TTL in database %d", c.Addr(), ErrMismatch, persistent, want, s.db)
+	}
+	return big, nil
 }
 
 func (r *resharder) readFunctions(ctx context.Context, c *pipeline.Conn) error {
@@ -238,7 +264,7 @@ func (r *resharder) add(file, db int, v mover.Value) error {
 		count.Expires++
 	}
 	f.Keyspace[db] = count
-	f.Keys++
+	f.Keys, f.Memory = f.Keys+1, f.Memory+v.Memory()
 	return r.writers[file].Key(db, v.Key(), payload, expiry)
 }
 

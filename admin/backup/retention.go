@@ -36,6 +36,9 @@ func Create(ctx context.Context, c Config) ([]string, error) {
 	if c.Keep > 0 {
 		notes = slices.Concat(notes, []string{"saved to " + c.Dir}, c.prune(older))
 	}
+	if !c.At.IsZero() { // it is no evidence that recent data is backed up
+		return notes, nil
+	}
 	host, _ := os.Hostname()
 	dir, _ := filepath.Abs(c.Dir)
 	if _, err := c.Ask(ctx, "CODIS.BACKUP", "DONE", host+":"+dir); err != nil {

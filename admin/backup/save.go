@@ -37,16 +37,7 @@ func Save(ctx context.Context, c Config) ([]string, error) {
 		}
 		return nil, errors.Join(err, c.discard())
 	}
-	var notes []string
-	for _, snap := range s.snapshots {
-		notes = append(notes, snap.note())
-		for _, addr := range snap.group.Replicas {
-			if why := s.excluded[addr]; why != nil {
-				notes = append(notes, fmt.Sprintf("warning: group %d: skipped a replica: %v", snap.group.ID, why))
-			}
-		}
-	}
-	return notes, nil
+	return s.notes, nil
 }
 
 // saver holds the state of one Save call.
@@ -57,6 +48,7 @@ type saver struct {
 	snapshots    []*snapshot
 	manifest     manifest
 	table, users []byte
+	notes        []string
 }
 
 func (s *saver) close() {
@@ -66,7 +58,8 @@ func (s *saver) close() {
 	s.snapshots = nil
 }
 
-func (s *saver) run(ctx context.Context) error {
+// fromServers writes the data files from snapshots of the running servers.
+func (s *saver) fromServers(ctx context.Context) error {
 	if err := s.step("waiting for the servers to finish running saves and start their snapshots", func(*meter) error {
 		err := s.begin(ctx)
 		for try := 1; errors.Is(err, errAgain) && try < maxAttempts+len(s.excluded); try++ {
@@ -83,7 +76,23 @@ func (s *saver) run(ctx context.Context) error {
 		return err
 	}
 	for _, snap := range s.snapshots {
-		s.manifest.Files = append(s.manifest.Files, &snap.file)
+		s.manifest.Files, s.notes = append(s.manifest.Files, &snap.file), append(s.notes, snap.note())
+		for _, addr := range snap.group.Replicas {
+			if why := s.excluded[addr]; why != nil {
+				s.notes = append(s.notes, fmt.Sprintf("warning: group %d: skipped a replica: %v", snap.group.ID, why))
+			}
+		}
+	}
+	return nil
+}
+
+func (s *saver) run(ctx context.Context) error {
+	write := s.fromServers
+	if !s.At.IsZero() {
+		write = s.fromJournal
+	}
+	if err := write(ctx); err != nil {
+		return err
 	}
 	if err := s.checkFiles(ctx, s.manifest.Files); err != nil {
 		return err
@@ -150,6 +159,20 @@ func (s *saver) begin(ctx context.Context) error {
 	if err := s.checkSources(groups); err != nil {
 		return err
 	}
+	if err := s.describe(ctx, e, groups); err != nil {
+		return err
+	}
+	if _, err := s.siteOfNode(ctx, e); err != nil { // the lease may have expired
+		return err
+	}
+	if s.table, _, err = s.export(ctx); err == nil && !bytes.Equal(before, s.table) {
+		err = fmt.Errorf("%w: the topology changed while the snapshots were starting", errAgain)
+	}
+	return err
+}
+
+// describe starts the manifest, and reads the users.
+func (s *saver) describe(ctx context.Context, e admin.Export, groups []admin.Group) (err error) {
 	s.manifest = manifest{Format: manifestFormat, Created: time.Now().UTC().Truncate(time.Second), Slots: e.Slots, Rules: e.Rules}
 	if s.manifest.layout, err = s.readLayout(ctx, groups); err != nil {
 		return fmt.Errorf("read the server settings: %w", err)
@@ -159,13 +182,7 @@ func (s *saver) begin(ctx context.Context) error {
 			return fmt.Errorf("read the users: %w", err)
 		}
 	}
-	if _, err := s.siteOfNode(ctx, e); err != nil { // the lease may have expired
-		return err
-	}
-	if s.table, _, err = s.export(ctx); err == nil && !bytes.Equal(before, s.table) {
-		err = fmt.Errorf("%w: the topology changed while the snapshots were starting", errAgain)
-	}
-	return err
+	return nil
 }
 
 // managedAccess fetches the password of the managed servers. It fails without the admin role and on older nodes, in which case the

@@ -25,6 +25,8 @@ const (
 	maxPause = time.Second
 	// idleLimit is how long a server may send nothing. It sends newlines while it saves or loads.
 	idleLimit = time.Minute
+	// scanLimit is how long a temporary server may take to reply, such as with a very large value.
+	scanLimit = 10 * time.Minute
 	// fastPoll is the polling interval while writes are paused, and slowPoll the usual one.
 	fastPoll = 2 * time.Millisecond
 	slowPoll = 100 * time.Millisecond

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"strings"
 	"sync"
+	"time"
 
 	ucli "github.com/urfave/cli/v2"
 
@@ -16,7 +17,7 @@ import (
 	"codis/router/secure"
 )
 
-// backupCommands returns `codis backup` and `codis restore`, which connect to the Redis servers as well as to a node.
+// backupCommands returns `codis backup`, `codis restore` and `codis rewind`, which connect to the Redis servers as well as to a node.
 func backupCommands() []*ucli.Command {
 	flags := append([]ucli.Flag{
 		&ucli.StringFlag{Name: "server-user", Usage: "Authenticate to the Redis servers as `USER`"},
@@ -41,6 +42,7 @@ func backupCommands() []*ucli.Command {
 			"so run it on a node's host. See codis docs backup.", backup.Create)
 	save.Flags = append([]ucli.Flag{
 		&ucli.BoolFlag{Name: "verify", Usage: "Check the existing backup in DIR offline instead of creating one"},
+		&ucli.StringFlag{Name: "at", Usage: "Save the data of `TIME` from the journal, without pausing writes: " + timeSyntax},
 		&ucli.IntFlag{Name: "keep", DefaultText: "off", Usage: "Save to a new, dated subdirectory of DIR, then delete all but this cluster's newest `N` backups there"},
 	}, flags...)
 	restore := command("restore", "Restore a backup onto a cluster without groups",
@@ -56,7 +58,7 @@ func backupCommands() []*ucli.Command {
 		&ucli.IntFlag{Name: "databases", DefaultText: "as in the backup, or 16", Usage: "Give the managed servers `N` databases"},
 		&ucli.GenericFlag{Name: "group", Value: new(groupList), Usage: "Restore onto the external group `MASTER[,REPLICA...]` instead of the backup's groups; repeat for each group"},
 	}, flags...)
-	return []*ucli.Command{save, restore}
+	return []*ucli.Command{save, restore, rewindCommand(flags)}
 }
 
 // groupList collects the values of a repeated --group.
@@ -71,9 +73,17 @@ func (g *groupList) Set(value string) error {
 
 // backup runs a backup, a verification or a restore, and prints its notes.
 func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]string, error)) error {
-	password, err := s.secret(s.c.String("server-password"))
+	c, err := s.backupConfig()
 	if err != nil {
 		return err
+	}
+	if s.c.IsSet("at") {
+		if s.c.IsSet("keep") || s.c.Bool("verify") {
+			return usagef("--at cannot be combined with --keep or --verify")
+		}
+		if c.At, err = parseMoment(s.c.String("at"), time.Now()); err != nil {
+			return err
+		}
 	}
 	if s.c.IsSet("keep") && (s.c.Int("keep") < 1 || s.c.Bool("verify")) {
 		return usagef("--keep must be at least 1, and cannot be combined with --verify")
@@ -81,11 +91,7 @@ func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]
 	if s.c.Bool("verify") {
 		do = backup.Verify
 	}
-	c := backup.Config{
-		Dir: dir, Report: s.progress, Ask: s.asker(), Keep: s.c.Int("keep"), GroupCount: s.c.Int("groups"), Databases: s.c.Int("databases"),
-		Auth:  topology.Credentials{User: s.c.String("server-user"), Password: password},
-		Files: secure.Files{CA: s.c.String("cacert"), Cert: s.c.String("cert"), Key: s.c.String("key")},
-	}
+	c.Dir, c.Keep, c.GroupCount, c.Databases = dir, s.c.Int("keep"), s.c.Int("groups"), s.c.Int("databases")
 	if given, ok := s.c.Generic("group").(*groupList); ok {
 		c.Groups = *given
 	}
@@ -115,6 +121,16 @@ func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]
 	}
 	text, err := json.Marshal(admin.Notes{Notes: notes})
 	return errors.Join(err, s.printJSON(text))
+}
+
+// backupConfig returns the options with which to reach the nodes and the servers.
+func (s *session) backupConfig() (backup.Config, error) {
+	password, err := s.secret(s.c.String("server-password"))
+	return backup.Config{
+		Report: s.progress, Ask: s.asker(), Executable: s.c.String("redis-server"),
+		Auth:  topology.Credentials{User: s.c.String("server-user"), Password: password},
+		Files: secure.Files{CA: s.c.String("cacert"), Cert: s.c.String("cert"), Key: s.c.String("key")},
+	}, err
 }
 
 // asker returns a backup.Config.Ask that reconnects after a failure, to another node if necessary.

@@ -111,7 +111,7 @@ func verbs() []*verb {
 
 // unlisted reports whether an operation is internal, and so has no subcommand.
 func unlisted(op *admin.Operation) bool {
-	return op.Name == "CODIS.PEER" || op.Name == "CODIS.JSON" || op.Name == "CODIS.BACKUP" || op.Name == "CODIS.RESTORE"
+	return op.Name == "CODIS.PEER" || op.Name == "CODIS.JSON" || op.Name == "CODIS.BACKUP" || op.Name == "CODIS.RESTORE" || op.Name == "CODIS.REWIND"
 }
 
 // hasResult reports whether the verb's result has type T.

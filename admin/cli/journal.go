@@ -11,6 +11,9 @@ import (
 func (s *session) printJournal(j admin.Journal) error {
 	groups, nodes := [][]string{{"GROUP", "FROM", "UNTIL", "GAPS", "SIZE"}}, [][]string{{"NODE", "STATE", "SIZE"}}
 	notes := []string{"", fmt.Sprint("journal-max-age is ", time.Duration(j.MaxAgeSeconds)*time.Second)}
+	if j.From != nil {
+		notes[1] += ", and codis rewind can go back to " + timestamp(*j.From)
+	}
 	for _, g := range j.Groups {
 		name := fmt.Sprint(g.Group)
 		if g.Removed {

@@ -132,9 +132,7 @@ func (s *session) dial(ctx context.Context) (*resp.Client, error) {
 func (s *session) dialNode(ctx context.Context, addr string) (*resp.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: addr, User: s.c.String("user"), Password: s.c.String("password"), TLS: secure.Client{
-		On: s.c.Bool("tls"), Name: s.c.String("sni"), Files: secure.Files{CA: s.c.String("cacert"), Cert: s.c.String("cert"), Key: s.c.String("key")},
-	}})
+	client, err := resp.Dial(ctx, s.clientOptions(addr))
 	if err != nil {
 		return nil, err
 	}
@@ -146,6 +144,12 @@ func (s *session) dialNode(ctx context.Context, addr string) (*resp.Client, erro
 		return nil, err
 	}
 	return client, nil
+}
+
+func (s *session) clientOptions(addr string) resp.ClientOptions {
+	return resp.ClientOptions{Addr: addr, User: s.c.String("user"), Password: s.c.String("password"), TLS: secure.Client{
+		On: s.c.Bool("tls"), Name: s.c.String("sni"), Files: secure.Files{CA: s.c.String("cacert"), Cert: s.c.String("cert"), Key: s.c.String("key")},
+	}}
 }
 
 // close closes the connection, if any.

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -38,14 +39,15 @@ func (n *Node) checkExecutable(ctx context.Context, _ *config.Ports) error {
 func (n *Node) startFleet(context.Context, *config.Ports) error {
 	bind, _, _ := net.SplitHostPort(n.Config.Addr)
 	host, _, _ := net.SplitHostPort(n.Config.AdvertiseAddr)
-	servers, err := supervisor.New(supervisor.Config{
+	cfg := supervisor.Config{
 		Node: n.store.ID(), Dir: n.Config.Dir, Executable: n.Config.Servers.Executable, Bind: bind, Host: host,
 		Capacity: n.Config.Servers.Count, Port: n.Config.Servers.Port, TLS: n.Config.TLS.Files,
 		State:   n.leasedState,
 		Inspect: n.journal.Load().Inspect, Preserve: n.journal.Load().Preserve,
 		MayStop: fleet.MayStop, Changed: n.store.RenewNow, Logger: n.log,
-	})
-	if err != nil {
+	}
+	servers, err := supervisor.New(cfg)
+	if err = cmp.Or(err, n.startScratch(cfg)); err != nil {
 		return err
 	}
 	n.supervisor.Store(servers)

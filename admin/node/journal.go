@@ -11,8 +11,10 @@ import (
 	"sync"
 	"time"
 
+	"codis/admin"
 	"codis/admin/config"
 	"codis/admin/internal/journal"
+	"codis/admin/internal/scratch"
 	"codis/migrate/failover"
 	"codis/migrate/position"
 	"codis/raftstore/topology"
@@ -22,7 +24,9 @@ const (
 	// requestKept sends a JSON-encoded keptRequest to the other nodes. Earlier versions know it, and reply to a request that they do
 	// not understand with their list of copies.
 	requestKept = "KEPT"
-	keptTimeout = 3 * time.Second
+	// locateTimeout applies to keptRequest.Locate, which reads files, and keptTimeout to all other requests.
+	keptTimeout   = 3 * time.Second
+	locateTimeout = 10 * time.Minute
 )
 
 // keptRequest is an operation on a node's journal. The zero value lists the kept copies.
@@ -36,6 +40,16 @@ type keptRequest struct {
 	Tail   position.Tail `json:"tail,omitzero"`
 	// Survey requests the journal's status.
 	Survey bool `json:"survey,omitempty"`
+	// Locate and Load are the requests of a rewind.
+	Locate *journal.Moment   `json:"locate,omitempty"`
+	Load   *admin.RewindLoad `json:"load,omitempty"`
+}
+
+func (r keptRequest) timeout() time.Duration {
+	if r.Locate != nil {
+		return locateTimeout
+	}
+	return keptTimeout
 }
 
 // keptReply is the reply to a keptRequest. It is empty if the node does not have the requested copy or server.
@@ -43,7 +57,11 @@ type keptReply struct {
 	Copies []journal.Copy  `json:"copies,omitempty"`
 	Found  *bool           `json:"found,omitempty"`
 	Status *journal.Status `json:"status,omitempty"`
-	Error  string          `json:"error,omitempty"`
+	// Located is the ID of the node that has searched for Sources.
+	Located string           `json:"located,omitempty"`
+	Sources []journal.Source `json:"sources,omitempty"`
+	Scratch *scratch.Status  `json:"scratch,omitempty"`
+	Error   string           `json:"error,omitempty"`
 }
 
 // startJournal opens and maintains this node's journal and kept copies.
@@ -72,6 +90,8 @@ func (n *Node) leasedState() (*topology.State, bool) {
 }
 
 func (n *Node) serveKept(r keptRequest) (reply keptReply) {
+	ctx, cancel := context.WithTimeout(context.Background(), r.timeout())
+	defer cancel()
 	store := n.journal.Load()
 	var err error
 	switch {
@@ -82,12 +102,14 @@ func (n *Node) serveKept(r keptRequest) (reply keptReply) {
 		r.Copy, err = store.SetAside(r.SetAside, r.Copy)
 		reply.Copies = []journal.Copy{r.Copy}
 	case r.Search != "":
-		ctx, cancel := context.WithTimeout(context.Background(), keptTimeout)
-		defer cancel()
 		reply.Found = new(bool)
 		*reply.Found, err = store.Contains(ctx, r.Search, r.Tail)
 	case r.Survey:
 		reply.Status = store.Survey(time.Now())
+	case r.Locate != nil:
+		reply.Located, reply.Sources = n.store.ID(), store.Locate(ctx, *r.Locate)
+	case r.Load != nil:
+		reply.Scratch = n.serveLoad(*r.Load)
 	default:
 		reply.Copies = store.List()
 	}
@@ -114,7 +136,7 @@ func (n *Node) queryKept(ctx context.Context, r keptRequest) iter.Seq[keptReply]
 		if !yield(n.serveKept(r)) {
 			return
 		}
-		ctx, cancel := context.WithTimeout(ctx, keptTimeout)
+		ctx, cancel := context.WithTimeout(ctx, r.timeout())
 		defer cancel()
 		request, _ := json.Marshal(r)
 		for text := range n.store.AskNodes(ctx, requestKept, string(request)) {

@@ -27,6 +27,7 @@ import (
 	"codis/admin/fleet/supervisor"
 	"codis/admin/internal/journal"
 	"codis/admin/internal/rotation"
+	"codis/admin/internal/scratch"
 	"codis/admin/internal/warning"
 	"codis/admin/web"
 	"codis/migrate"
@@ -77,6 +78,7 @@ type Node struct {
 	ops         atomic.Pointer[admin.Ops]
 	supervisor  atomic.Pointer[supervisor.Supervisor]
 	journal     atomic.Pointer[journal.Store]
+	scratch     *scratch.Host
 	closing     sync.Once
 	closed      error
 	stops       []stopStep
@@ -242,6 +244,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a.PeerSecret, a.TLSErrors, a.ReloadErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.reloadErrors, n.log
 	a.Secrets, a.TakeOver = n.secretSources(), n.store.TakeOver
 	a.Safety = admin.Safety{Resync: n.promoter.Resync, Kept: n.keptCopies, DeleteKept: n.deleteKept, KeptCounts: n.keptCounts, Journals: n.journals, JournalReports: n.journalReports}
+	a.Safety.Locate, a.Safety.Load = n.locate, n.load
 	a.Safety.Assess = func(ctx context.Context, group int, step failover.Step) failover.Assessment {
 		return failover.Assess(ctx, n.store.State(), group, step, n.prober.Snapshot())
 	}

@@ -2,10 +2,13 @@ package supervisor
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"net"
+	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -71,6 +74,23 @@ func (c Config) redisConf(s *topology.State, m topology.ManagedServer, dir direc
 		text.WriteByte('\n')
 	}
 	return text.String(), nil
+}
+
+// Command returns the command for a server that is not supervised, and a function that returns the end of its log. The server is
+// configured like a managed one of the state s, with the additional config lines in more.
+func (c Config) Command(ctx context.Context, s *topology.State, addr, dir, more string) (cmd *exec.Cmd, logTail func() string, err error) {
+	binary, err := FindBinary(ctx, c.Executable)
+	if err != nil {
+		return nil, nil, err
+	}
+	d := directory(dir)
+	conf, err := c.redisConf(s, topology.ManagedServer{Addr: addr}, d)
+	if err != nil {
+		return nil, nil, err
+	}
+	cmd = exec.CommandContext(ctx, binary.Path, d.path(confFile))
+	cmd.Dir, cmd.Env = dir, environment()
+	return cmd, d.logTail, os.WriteFile(d.path(confFile), []byte(conf+more), 0o600)
 }
 
 // settings returns the values in a server's config file, without their quotes. It is empty if the file is unreadable.

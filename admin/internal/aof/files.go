@@ -1,5 +1,5 @@
 // Package aof reads the append-only files of Redis and Valkey without a server: their manifest, the state of their base file, and
-// their commands. It does not decode RDB values, and changes no data file. Package journal calls it.
+// their commands. It does not decode RDB values, and changes no data file. Packages journal and scratch call it.
 package aof
 
 import (
@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -73,6 +74,8 @@ type Header struct {
 	Snapshot bool
 	// Created is the second in which the snapshot was taken, or zero.
 	Created time.Time
+	// Memory is the memory that the server used at that time, in bytes, or 0.
+	Memory int64
 	// Received is true if the snapshot came from a master, in a full synchronization. Only Valkey uses such a file as its base.
 	Received bool
 }
@@ -85,6 +88,11 @@ func ReadHeader(path string) (h Header) {
 	}
 	if _, rest, _ := bytes.Cut(head, []byte("\xfa\x05ctime\xc2")); len(rest) >= 4 { // an auxiliary field with a 32-bit value
 		h.Created = time.Unix(int64(binary.LittleEndian.Uint32(rest)), 0)
+	}
+	if _, rest, _ := bytes.Cut(head, []byte("\xfa\x08used-mem")); len(rest) > 20 && rest[0] < 20 { // a larger number is a string
+		h.Memory, _ = strconv.ParseInt(string(rest[1:1+rest[0]]), 10, 64)
+	} else if len(rest) > 4 && rest[0] == 0xc2 {
+		h.Memory = int64(binary.LittleEndian.Uint32(rest[1:]))
 	}
 	h.Received = bytes.Contains(head, []byte("\xfa\x08aof-base\xc0\x00"))
 	return h

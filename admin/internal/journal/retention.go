@@ -51,13 +51,20 @@ func (e *entry) ended() time.Time {
 	return time.UnixMilli(e.Until)
 }
 
-func (s *Store) spaceLocked(now time.Time) space {
+// diskLocked returns only the total and the free size.
+func (s *Store) diskLocked() space {
 	var disk unix.Statfs_t
 	p := space{total: math.MaxInt64 / 2, free: math.MaxInt64 / 2} // for a file system that does not report its size
 	if unix.Statfs(s.cfg.Dir, &disk) == nil && disk.Blocks > 0 {
 		p.total, p.free = int64(disk.Blocks)*int64(disk.Bsize), int64(disk.Bavail)*int64(disk.Bsize)
 	}
-	p.free, p.unused = p.free-s.reserved, p.total/4-s.reserved
+	p.free -= s.reserved
+	return p
+}
+
+func (s *Store) spaceLocked(now time.Time) space {
+	p := s.diskLocked()
+	p.unused = p.total/4 - s.reserved
 	if state, current := s.cfg.State(); !current { // a stale topology may have another limit
 		p.unused = max(p.total, state.Settings.Bytes("kept-copy-max-bytes"))
 	} else if limit := state.Settings.Bytes("kept-copy-max-bytes"); limit > 0 {

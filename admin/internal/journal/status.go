@@ -17,6 +17,8 @@ type Status struct {
 	Copies int `json:"copies,omitempty"`
 	// Bytes is the size of the ordinary history, without the files that the servers are using.
 	Bytes int64 `json:"bytes,omitempty"`
+	// Free is the disk space that the servers could use, including Bytes.
+	Free int64 `json:"free,omitempty"`
 	// Purged is the epoch of the last purge that the node has completed.
 	Purged uint64 `json:"purged,omitempty"`
 	// Problem is the reason why the files of a server are not being linked.
@@ -60,6 +62,7 @@ func (s *Store) Survey(now time.Time) *Status {
 			st.Purged = 0
 		}
 	}
+	st.Free = max(0, onDisk(s.diskLocked())+st.Bytes)
 	recent := func(at int64, age time.Duration) bool { return now.Sub(time.UnixMilli(at)) < age }
 	seen := map[string]bool{}
 	for _, chain := range s.chainsLocked() {
@@ -71,7 +74,7 @@ func (s *Store) Survey(now time.Time) *Status {
 			}
 		}
 		seen[first.Server] = true
-		r := Stretch{Group: last.Group, Label: last.Label, From: first.From, Until: last.lastWrite(), Gap: first.Gap}
+		r := Stretch{Group: last.Group, Label: last.Label, From: first.start(), Until: last.lastWrite(), Gap: first.Gap}
 		if m, _ := state.Fleet.Server(last.Server); s.live[m.ID] == last && state.Groups[m.Group].Master == m.Addr {
 			r.Until = now.UnixMilli()
 		}

@@ -133,7 +133,7 @@ func (c *cluster) disturb(servers []server, random *rand.Rand) (done []string) {
 			nodetest.MustDo(c.T, conn, "CONFIG", "SET", "maxmemory-policy", "volatile-random", "maxmemory", fmt.Sprint(used-200_000))
 		case "migrate":
 			start := random.IntN(700)
-			_, _ = nodetest.Try(c.T, c.addr, "CODIS.MIGRATE", fmt.Sprint(start), fmt.Sprint(start+300), fmt.Sprint(v.Group)) // a job may be in progress
+			_, _ = nodetest.Try(c.T, c.addr, "CODIS.MIGRATE", fmt.Sprint(start), fmt.Sprint(start+300), fmt.Sprint(v.Group), "SEPARATE") // a job may be in progress
 		}
 		conn.Close()
 		done = append(done, fmt.Sprint(action, " ", v.Role, " ", v.Group))
@@ -183,12 +183,7 @@ func TestPowerCuts(t *testing.T) {
 			t.Fatalf("a rollback is reported, although the masters were intact\n%s", c.Run("history"))
 		}
 		_, _ = nodetest.Try(t, c.addr, "CODIS.GROUP", "ACK", fmt.Sprint(servers[victim].Group))
-		nodetest.WaitFor(t, "the jobs", func() error {
-			if jobs := c.do("CODIS.JSON", "CODIS.JOBS").Text(); strings.Contains(jobs, `"ended_at":null`) {
-				return fmt.Errorf("%s", jobs)
-			}
-			return nil
-		})
+		c.awaitJobs()
 		servers = c.servers()
 		c.quiesce(servers[:2]...)
 		c.quiesce(servers[2:]...)

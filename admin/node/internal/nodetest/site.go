@@ -21,6 +21,7 @@ import (
 	"codis/admin/node"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
+	"codis/router/secure"
 	"codis/testdata/lab"
 	"codis/testdata/lab/ports"
 )
@@ -29,6 +30,8 @@ import (
 type Site struct {
 	T     *testing.T
 	Nodes map[string]*Process
+	// ServerTLS is how Direct connects to the servers.
+	ServerTLS secure.Client
 	// executable is the path of the redis-server wrapper script that all nodes use.
 	executable string
 	// binary is the path of the codis binary that new nodes run.
@@ -216,7 +219,7 @@ func (s *Site) Password() string {
 // Direct sends a command to a managed server.
 func (s *Site) Direct(addr string, args ...string) resp.Reply {
 	s.T.Helper()
-	c, err := resp.Dial(s.T.Context(), resp.ClientOptions{Addr: addr, Password: s.Password()})
+	c, err := resp.Dial(s.T.Context(), resp.ClientOptions{Addr: addr, Password: s.Password(), TLS: s.ServerTLS})
 	Must(s.T, err)
 	defer c.Close()
 	reply, err := c.Do(s.T.Context(), args...)

@@ -1,0 +1,197 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"codis/admin"
+	"codis/migrate/pipeline"
+	"codis/migrate/redis"
+	"codis/router/bytesize"
+	"codis/router/resp"
+)
+
+const (
+	// outageLimit is how long requests are repeated while a node or a master is unavailable.
+	outageLimit = time.Minute
+	// checkEvery is the number of bytes that a rewind writes to a group before it checks its memory again.
+	checkEvery = 4 << 20
+)
+
+// cluster is a client's connection to the running cluster. It is for one goroutine at a time.
+type cluster struct {
+	nodes func(context.Context) (resp.ClientOptions, error)
+	conn  *pipeline.Conn
+}
+
+func (c *cluster) close() {
+	if c.conn != nil {
+		c.conn.Close()
+		c.conn = nil
+	}
+}
+
+// errRepeat is returned for a failure after which the requests can be sent again.
+var errRepeat = errors.New("the data changed during the write")
+
+// transientCodes are the error replies that a failover, a migration or a restart causes.
+var transientCodes = []string{"TRYAGAIN", "CLUSTERDOWN", "LOADING", "BUSY", "READONLY", "MASTERDOWN", "NOREPLICAS"}
+
+// isTransient reports whether repeating a request may help. A node reports a lost connection to a server without a code of its own.
+func isTransient(err error) bool {
+	refusal, refused := errors.AsType[*resp.ServerError](err)
+	return !refused || slices.Contains(transientCodes, refusal.Code) || refusal.Code == "ERR" && strings.HasPrefix(refusal.Text, "group ")
+}
+
+// do calls work with a connection to a database, and again with a new one after a transient failure.
+func (c *cluster) do(ctx context.Context, db int, work func(*pipeline.Conn) error) error {
+	for start := time.Now(); ; {
+		err := c.connect(ctx, db)
+		if err == nil {
+			if err = work(c.conn); err == nil {
+				return nil
+			}
+		}
+		c.close()
+		if !isTransient(err) || time.Since(start) > outageLimit || sleep(ctx, slowPoll) != nil {
+			return err
+		}
+	}
+}
+
+func (c *cluster) connect(ctx context.Context, db int) error {
+	if c.conn == nil {
+		options, err := c.nodes(ctx)
+		if err != nil {
+			return err
+		}
+		options.Timeout = replyLimit
+		if c.conn, err = pipeline.Dial(ctx, options); err != nil {
+			return err
+		}
+		if _, err := c.conn.One(ctx, "READWRITE"); err != nil { // a replica may lack a key
+			return err
+		}
+	}
+	return c.conn.Select(ctx, db)
+}
+
+// query sends the commands that queue adds, and returns their replies. An error reply is returned as an error.
+func (c *cluster) query(ctx context.Context, db int, queue func(*pipeline.Conn)) (replies [][]byte, err error) {
+	err = c.do(ctx, db, func(conn *pipeline.Conn) (err error) {
+		queue(conn)
+		if replies, err = conn.Do(ctx); err != nil {
+			return err
+		}
+		if at := slices.IndexFunc(replies, resp.IsError); at >= 0 {
+			_, err = conn.Parse("read a key", replies[at])
+		}
+		return err
+	})
+	return replies, err
+}
+
+// write sends a batch, and returns how many of its keys were left alone because a client has created them since the preview.
+func (c *cluster) write(ctx context.Context, b batch) (existing int64, err error) {
+	repeated := false
+	err = c.do(ctx, b.DB, func(conn *pipeline.Conn) error {
+		defer func() { repeated = true }()
+		for _, x := range b.Exchanges {
+			conn.Requests(x.Requests, x.Count)
+			replies, err := conn.Do(ctx)
+			if err != nil {
+				return err
+			}
+			for _, reply := range replies {
+				switch {
+				case bytes.HasPrefix(reply, []byte("-BUSYKEY")), string(reply) == notRenamed:
+					if !repeated { // otherwise the first attempt has probably created it
+						existing++
+					}
+				case resp.IsError(reply):
+					_, err := conn.Parse("write a key", reply)
+					return err
+				}
+			}
+			if x.Last != "" && string(replies[len(replies)-1]) != x.Last {
+				return errRepeat
+			}
+		}
+		return nil
+	})
+	return existing, err
+}
+
+// masters checks the memory of the cluster's masters.
+type masters struct {
+	Config
+	// targets is keyed by group. It is nil until it has been read, and after a failure.
+	targets map[int]redis.Target
+}
+
+// check returns an error unless each group has the memory that it needs. If need is nil, it only connects to all masters.
+func (m *masters) check(ctx context.Context, need usage) error {
+	for start := time.Now(); ; {
+		err := m.try(ctx, need)
+		if !errors.Is(err, redis.ErrUnreachable) && !errors.Is(err, redis.ErrLoading) || need == nil || time.Since(start) > outageLimit || sleep(ctx, slowPoll) != nil {
+			return err
+		}
+		m.targets = nil // a group may be failing over
+	}
+}
+
+func (m *masters) try(ctx context.Context, need usage) error {
+	if m.targets == nil {
+		var e admin.Export
+		var access admin.BackupAccess
+		if err := cmp.Or(m.retry(ctx, &e, "CODIS.EXPORT"), m.retry(ctx, &access, "CODIS.BACKUP", "ACCESS")); err != nil {
+			return err
+		}
+		m.targets = map[int]redis.Target{}
+		for _, g := range e.Groups {
+			t := m.target(g.Master)
+			if slices.Contains(access.Groups, g.ID) {
+				t.Auth.User, t.Auth.Password = "", access.Password
+			}
+			m.targets[g.ID] = t
+		}
+	}
+	var groups []int
+	for id := range m.targets {
+		if need == nil || need[id].Memory > 0 {
+			groups = append(groups, id)
+		}
+	}
+	return eachUntilError(ctx, groups, func(ctx context.Context, id int) error {
+		conn, err := redis.Dial(ctx, m.targets[id])
+		if err != nil {
+			return fmt.Errorf("check the memory of group %d: %w", id, err)
+		}
+		defer conn.Close()
+		reply, err := conn.Do(ctx, "INFO", "memory")
+		if err != nil || need == nil {
+			return err
+		}
+		return checkMemory(id, resp.ParseInfo(reply.Text()), need[id].Memory)
+	})
+}
+
+// checkMemory returns an error unless a master has room for n more bytes of keys, and for the buffers that writing them needs.
+func checkMemory(group int, info resp.Info, n int64) error {
+	limit, name := info.Int("maxmemory"), "its maxmemory"
+	if limit == 0 {
+		limit, name = info.Int("total_system_memory")/2, "half of its machine's memory" // the rest is for forks
+	}
+	free := limit - info.Int("used_memory") + info.Int("mem_not_counted_for_evict") - min(limit/20, 4*checkEvery)
+	if limit > 0 && n > free {
+		return fmt.Errorf("group %d needs about %s more memory, and has %s to spare below %s, %s; raise maxmemory, add groups, or select fewer keys with --match",
+			group, bytesize.Format(n), bytesize.Format(max(0, free)), name, bytesize.Format(limit))
+	}
+	return nil
+}

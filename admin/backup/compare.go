@@ -1,0 +1,325 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"codis/migrate/audit"
+	"codis/migrate/fence"
+	"codis/migrate/mover"
+	"codis/migrate/pipeline"
+	"codis/migrate/rdb"
+	"codis/migrate/redis"
+	"codis/router/resp"
+)
+
+const (
+	// pageKeys and pageBytes bound the keys that are compared with the cluster's at once.
+	pageKeys  = 1000
+	pageBytes = 4 << 20
+	// keyOverhead is the memory of a key in the hash tables of its database, beyond what MEMORY USAGE reports.
+	keyOverhead = 32
+)
+
+// bigKeys selects the values that would block a server for too long in DUMP or RESTORE.
+var bigKeys = fence.Limits{Bytes: 16 << 20, Elements: 100_000}
+
+// value is a key's former value.
+type value struct {
+	key, payload []byte
+	// expiry is in Unix milliseconds, or -1.
+	expiry, memory int64
+	// pieces replaces payload for a big key.
+	pieces *pieces
+}
+
+// page holds values of one database.
+type page struct {
+	db     int
+	values []value
+	bytes  int
+}
+
+// compare reads the selected keys of one group from a temporary server, and records the changes that restore them.
+func (r *rewinder) compare(ctx context.Context, group int, t redis.Target, m *meter) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	pages, expired := make(chan page, 2), int64(0)
+	go func() { // the loop below waits for it
+		defer close(pages)
+		var err error
+		if expired, err = r.read(ctx, group, t, pages); err != nil {
+			cancel(err)
+		}
+	}()
+	for p := range pages {
+		if ctx.Err() == nil {
+			if err := r.decide(ctx, p); err != nil {
+				cancel(err)
+			}
+			m.keys.Add(int64(len(p.values)))
+		}
+	}
+	r.result.Expired += expired
+	return context.Cause(ctx)
+}
+
+// read sends the selected values of a group to pages, and returns the number of selected keys that have expired.
+func (r *rewinder) read(ctx context.Context, group int, t redis.Target, pages chan<- page) (expired int64, err error) {
+	loaded, err := audit.Take(ctx, t)
+	if err != nil {
+		return 0, err
+	}
+	conn, err := pipeline.Dial(ctx, t.Options("", 0, scanLimit))
+	if err != nil {
+		return 0, err
+	}
+	defer conn.Close()
+	owned := func(db int, key []byte) bool { return r.past.owns(group, db, key) }
+	counted, err := r.countExpired(ctx, t, conn, owned)
+	if err != nil {
+		return 0, err
+	}
+	for _, db := range slices.Sorted(maps.Keys(loaded.Keyspace)) {
+		if r.DB != nil && db != *r.DB {
+			continue
+		}
+		p := page{db: db}
+		add := func(v value) error {
+			if p.values, p.bytes = append(p.values, v), p.bytes+len(v.payload); len(p.values) == pageKeys || p.bytes > pageBytes || v.pieces != nil {
+				pages <- p
+				p = page{db: db}
+			}
+			return ctx.Err()
+		}
+		big, err := readOnce(ctx, conn, selection{db: db, count: loaded.Keyspace[db], match: r.Match, big: bigKeys}, func(v mover.Value) error {
+			if !owned(db, v.Key()) {
+				return nil
+			}
+			return add(valueOf(v))
+		})
+		for _, key := range big {
+			if err == nil && owned(db, key) {
+				err = r.readBig(ctx, conn, db, key, add)
+			}
+		}
+		if pages <- p; err != nil {
+			_, _ = counted(ctx)
+			return 0, err
+		}
+	}
+	return counted(ctx)
+}
+
+func valueOf(v mover.Value) value {
+	payload, expiry := v.Dump()
+	return value{key: bytes.Clone(v.Key()), payload: bytes.Clone(payload), expiry: expiry, memory: max(v.Memory(), int64(len(payload)))}
+}
+
+// countExpired makes a temporary server a master, and returns a function that returns the number of selected keys that it has
+// expired since. No command lists such keys, but a master announces each one as it deletes it.
+func (r *rewinder) countExpired(ctx context.Context, t redis.Target, conn *pipeline.Conn, owned func(int, []byte) bool) (func(context.Context) (int64, error), error) {
+	const end = fence.Prefix + "end"
+	events, err := resp.Dial(ctx, t.Options("", 0, 0))
+	if err != nil {
+		return nil, err
+	}
+	db := "[0-9]*"
+	if r.DB != nil {
+		db = strconv.Itoa(*r.DB)
+	}
+	_, err = events.Pipeline(ctx, []string{"PSUBSCRIBE", "__keyspace@" + db + "__:" + cmp.Or(r.Match, "*")}, []string{"SUBSCRIBE", end})
+	for _, command := range [][]string{{"CONFIG", "SET", "notify-keyspace-events", "Kx"}, {"REPLICAOF", "NO", "ONE"}} {
+		if err == nil {
+			_, err = conn.One(ctx, command...)
+		}
+	}
+	if err != nil {
+		events.Close()
+		return nil, err
+	}
+	expired, done := int64(0), make(chan error, 1)
+	go func() { // the returned function waits for it
+		for {
+			event, err := events.Receive(ctx)
+			if err != nil || len(event.Array) != 4 { // a pmessage has four elements
+				done <- err
+				return
+			}
+			number, key, _ := bytes.Cut(bytes.TrimPrefix(event.Array[2].Str, []byte("__keyspace@")), []byte("__:"))
+			if db, _ := strconv.Atoi(string(number)); owned(db, key) {
+				expired++
+			}
+		}
+	}()
+	return func(ctx context.Context) (int64, error) {
+		defer events.Close()
+		if _, err := conn.One(ctx, "PUBLISH", end, ""); err != nil {
+			events.Close()
+		}
+		err := <-done
+		return expired, err
+	}, nil
+}
+
+// decide compares a page with the cluster's keys, and records the changes.
+func (r *rewinder) decide(ctx context.Context, p page) error {
+	if len(p.values) == 0 {
+		return nil
+	}
+	sizes, err := r.sizes(ctx, p.db, len(p.values), func(i int) []byte { return p.values[i].key })
+	if err != nil {
+		return err
+	}
+	same := make([]bool, len(p.values))
+	if r.Mode != ModeMissing {
+		if err := r.findSame(ctx, p, sizes, same); err != nil {
+			return err
+		}
+	}
+	if r.Mode == ModeExact && r.former[p.db] == nil {
+		r.former[p.db] = keySet{}
+	}
+	b := batch{DB: p.db}
+	for i, v := range p.values {
+		if r.Mode == ModeExact {
+			r.former[p.db].add(v.key)
+		}
+		switch {
+		case sizes[i] == 0:
+			r.result.Create.add(p.db, v.key)
+			v.memory += keyOverhead
+		case r.Mode == ModeMissing || same[i]:
+			r.result.Unchanged++
+			continue
+		default:
+			r.result.Overwrite.add(p.db, v.key)
+		}
+		if v.pieces != nil {
+			own := batch{DB: p.db}
+			own.count(r.groupOf(p.db, v.key), cost{v.memory, v.pieces.write(&own, v, r.Mode)}) // the old value is freed only afterwards
+			if err := r.writes.add(own); err != nil {
+				return err
+			}
+			continue
+		}
+		args := [][]byte{[]byte("RESTORE"), v.key, strconv.AppendInt(nil, max(v.expiry, 0), 10), v.payload, []byte("ABSTTL"), []byte("REPLACE")}
+		if r.Mode == ModeMissing { // the server then refuses to overwrite a key that a client has just created
+			args = args[:5]
+		}
+		b.add(args...)
+		b.count(r.groupOf(p.db, v.key), cost{v.memory - sizes[i], int64(len(v.key) + len(v.payload) + 64)})
+	}
+	return r.writes.add(b)
+}
+
+func (r *rewinder) groupOf(db int, key []byte) int {
+	return r.owners[r.placement.Slot(db, key)]
+}
+
+// sizes returns the memory of n keys in the cluster, which is 0 for a missing key.
+func (r *rewinder) sizes(ctx context.Context, db, n int, key func(int) []byte) ([]int64, error) {
+	replies, err := r.cluster.query(ctx, db, func(conn *pipeline.Conn) {
+		for i := range n {
+			conn.Begin("MEMORY", 3)
+			conn.Word([]byte("USAGE"))
+			conn.Word(key(i))
+		}
+	})
+	sizes := make([]int64, len(replies))
+	for i, reply := range replies {
+		if !pipeline.IsNull(reply) {
+			size, _ := (&pipeline.Walker{Rest: reply}).Integer()
+			sizes[i] = max(size, 1)
+		}
+	}
+	return sizes, err
+}
+
+// findSame marks the keys that have their former value and expiry. It does not read a key whose size shows that it has changed, or
+// that is big.
+func (r *rewinder) findSame(ctx context.Context, p page, sizes []int64, same []bool) error {
+	var candidates []int
+	for i, v := range p.values {
+		if sizes[i] > 0 && v.pieces == nil && sizes[i] <= min(bigKeys.Bytes, 8*v.memory+1024) {
+			candidates = append(candidates, i)
+		}
+	}
+	if candidates == nil {
+		return nil
+	}
+	before := time.Now().UnixMilli()
+	replies, err := r.cluster.query(ctx, p.db, func(conn *pipeline.Conn) {
+		for _, i := range candidates {
+			conn.AddKey("DUMP", p.values[i].key)
+			conn.AddKey(r.expiryCommand, p.values[i].key)
+		}
+	})
+	for n := 0; n < len(replies); n += 2 {
+		i := candidates[n/2]
+		payload, _ := (&pipeline.Walker{Rest: replies[n]}).Text() // nil if the key was just deleted
+		expiry, _ := (&pipeline.Walker{Rest: replies[n+1]}).Integer()
+		if want := p.values[i].expiry; r.expiryCommand == "PTTL" && expiry >= 0 && before+expiry <= want && want <= time.Now().UnixMilli()+expiry {
+			expiry = want
+		}
+		same[i] = expiry == p.values[i].expiry && rdb.SameValue(payload, p.values[i].payload)
+	}
+	return err
+}
+
+// findNew records the deletion of the selected keys that did not exist then.
+func (r *rewinder) findNew(ctx context.Context, m *meter) error {
+	var databases []pipeline.Database
+	if err := r.cluster.do(ctx, 0, func(conn *pipeline.Conn) error {
+		info, err := conn.Info(ctx, "keyspace")
+		databases = pipeline.Databases(info)
+		return err
+	}); err != nil {
+		return err
+	}
+	for _, database := range databases {
+		db, seen := database.Number, r.former[database.Number]
+		if r.DB != nil && db != *r.DB {
+			continue
+		} else if seen == nil {
+			seen = keySet{}
+		}
+		for cursor, more := redis.Cursor(""), true; more; more = cursor != "" {
+			var keys [][]byte
+			if err := r.cluster.do(ctx, db, func(conn *pipeline.Conn) (err error) {
+				keys, err = cursor.Next(ctx, conn.One, pageKeys, "MATCH", cmp.Or(r.Match, "*"))
+				return err
+			}); err != nil {
+				return err
+			}
+			m.keys.Add(int64(len(keys)))
+			if err := r.delete(ctx, db, slices.DeleteFunc(keys, func(key []byte) bool { return !seen.add(key) })); err != nil {
+				return err
+			}
+		}
+		delete(r.former, db)
+	}
+	return nil
+}
+
+func (r *rewinder) delete(ctx context.Context, db int, keys [][]byte) error {
+	if len(keys) == 0 {
+		return nil
+	}
+	sizes, err := r.sizes(ctx, db, len(keys), func(i int) []byte { return keys[i] })
+	if err != nil {
+		return err
+	}
+	b := batch{DB: db}
+	for i, key := range keys {
+		r.result.Delete.add(db, key)
+		b.add([]byte("UNLINK"), key)
+		b.count(r.groupOf(db, key), cost{Memory: -sizes[i]})
+	}
+	return r.deletions.add(b)
+}
