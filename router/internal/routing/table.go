@@ -246,7 +246,7 @@ func (t *Table) addSwitchover(g topology.Group) {
 // The loops can then skip rebuilding their state.
 func SameRoutes(a, b *topology.State) bool {
 	return a.Slots == b.Slots && maps.Equal(a.Settings, b.Settings) && maps.Equal(a.Users, b.Users) && slices.Equal(migratingGroups(a), migratingGroups(b)) &&
-		a.Stamps.Now == b.Stamps.Now && reflect.DeepEqual(a.Rules, b.Rules) &&
+		a.Format == b.Format && a.Stamps.Now == b.Stamps.Now && reflect.DeepEqual(a.Rules, b.Rules) &&
 		maps.EqualFunc(a.Groups, b.Groups, func(x, y topology.Group) bool { return reflect.DeepEqual(x, y) })
 }
 

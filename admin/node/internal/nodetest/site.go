@@ -308,3 +308,22 @@ func (s *Site) VerifyNotRestarted(before admin.Fleet) {
 		}
 	}
 }
+
+// LoseWrite sets a key on the master of a site with one group and one replica, and promotes the replica without it. It returns the
+// old master's kept copy.
+func (s *Site) LoseWrite(key string) admin.KeptCopy {
+	s.T.Helper()
+	addr := s.Nodes["n1"].Addr
+	servers := Attached(s.Settled().Machines...)
+	slices.SortFunc(servers, func(a, b admin.ManagedServer) int { return strings.Compare(string(a.Role), string(b.Role)) })
+	master, replica := servers[0], servers[1]
+	s.Run("config set restart-guard no")
+	WaitFor(s.T, "plain credentials", func() error {
+		return Lacks(Flat(s.Direct(replica.Addr, "CONFIG", "GET", "masteruser")), "masteruser  ]")
+	})
+	s.Direct(replica.Addr, "CONFIG", "SET", "masterauth", "wrong") // the leader repairs this only after ten seconds
+	s.Direct(master.Addr, "CLIENT", "KILL", "TYPE", "replica")
+	Do(s.T, addr, "SET", key, "v")
+	s.Run("group promote 1 " + replica.Addr + " --force")
+	return AwaitKept(s.T, addr)[0]
+}

@@ -14,6 +14,7 @@ import (
 
 	"codis/admin/node/internal/nodetest"
 	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
 )
 
 func TestJoinProtectedOlderVersion(t *testing.T) {
@@ -62,12 +63,17 @@ var (
 		newer:  [][]string{{"CODIS.CONFIG", "SET", "kept-copy-max-age", "1h"}},
 		stored: []string{" running 64 ", " paused 4 ", " running 8 ", `"busy-after": "20s"`, "~shop:*", "bull:"},
 	}
+	format7 = &release{
+		commit: "2f18d11", format: 7,
+		newer:  [][]string{{"CODIS.CONFIG", "SET", "journal-max-age", "1h"}, {"CODIS.JOURNAL", "PURGE"}},
+		stored: []string{" running 64 ", " paused 4 ", " running 8 ", `"busy-after": "20s"`, "~shop:*", "bull:", `"kept-copy-max-age": "48h"`},
+	}
 )
 
 // forEachRelease runs a parallel subtest for each release.
 func forEachRelease(t *testing.T, test func(*testing.T, *release)) {
 	t.Parallel()
-	for _, r := range []*release{format4, format5, format6} {
+	for _, r := range []*release{format4, format5, format6, format7} {
 		t.Run(r.commit, func(t *testing.T) {
 			t.Parallel()
 			test(t, r)
@@ -271,5 +277,32 @@ func checkNoDowngrade(t *testing.T, p *nodetest.Process, old string) {
 	p.WaitServes(t)
 	if _, err := os.Stat(p.Dir); err != nil {
 		t.Error(err)
+	}
+}
+
+// TestJournalStartsAfterUpgrade upgrades a managed cluster that has a kept copy. Without a restart of its servers, it can then restore
+// keys from that copy and undo a flush.
+func TestJournalStartsAfterUpgrade(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	s := nodetest.NewSiteOf(t, format7.binary(t), 1, 1)
+	addr := s.Nodes["n1"].Addr
+	s.Run("scale --groups 1 --replicas 1")
+	s.Fill()
+	c := s.LoseWrite("lost")
+	before := s.Settled()
+	upgrade(t, s.Nodes["n2"])
+	s.Refuses("rewind --to 0s --addr "+s.Nodes["n2"].Addr, "upgrade")
+	upgrade(t, s.Nodes["n1"])
+	waitNewestFormat(t, addr)
+	s.VerifyNotRestarted(before)
+
+	s.Run("rewind --yes --from " + c.ID)
+	nodetest.WaitFor(t, "the journal", func() error { return nodetest.Lacks(s.Run("journal"), "can go back to") })
+	nodetest.Do(t, addr, "FLUSHALL")
+	nodetest.WaitText(t, addr, "CODIS.HISTORY", "FLUSHALL")
+	s.Run(regexp.MustCompile(`rewind --to \S+ --missing`).FindString(s.Run("history")) + " --yes")
+	if got := nodetest.Do(t, addr, "EXISTS", "key:0", "lost").Int; got != 2 {
+		t.Errorf("%d of 2 keys were restored", got)
 	}
 }
