@@ -50,6 +50,8 @@ func TestPageManagesMachines(t *testing.T) {
 	p.visit("groups")
 	p.wait("the groups", find("Migrate slots… from group 1"))
 	p.offersNo("Password… of group 1", "Attach server… to group 1", "Delete… group 1")
+	p.see("codis rewind can restore keys to any second since")
+	p.review("journal")
 	p.visit("machines")
 
 	p.click("Drain… n3")

@@ -9,6 +9,7 @@ import { icon } from "../icons.js";
 import { moveCount } from "../plan.js";
 import { setting, store } from "../store.js";
 import { certificate } from "./certificate.js";
+import { journal, journalWindow } from "./journal.js";
 import { kept, keptCopies } from "./kept.js";
 import { tens, twos } from "./overview.js";
 import { button, callout, card, choice, empty, Filter, groupClass, lamp, may, page, rangeChoice, table, withData } from "../ui.js";
@@ -18,14 +19,14 @@ export const groups = {
   needs: ["groups", "settings"],
   enter: () => filter.reset(),
   every: 5_000,
-  poll: () => kept.load(),
+  poll: () => Promise.all([kept.load(), journal.load()]),
   render: () => page({
     title: "Groups", lead: "A group is a master and its replicas. Each slot belongs to one group.",
     actions: button("Add group…", { role: "operate", click: addGroup, kind: "primary", name: "plus" }),
   }, withData(["groups"], (list) => (store.route.id ? one(list, store.route.id) : list.length === 0
     ? empty({ name: "groups", title: "There are no groups yet", text: "A group needs one Redis server, or at least two for high availability." },
       button("Add the first group…", { role: "operate", click: addGroup, kind: "primary" }), button("Import a topology…", { role: "admin", click: importTable }))
-    : draw(list))), keptCopies(store.route.id)),
+    : draw(list))), journalWindow(store.route.id), keptCopies(store.route.id)),
 };
 
 // Up to this many groups need no filter.
