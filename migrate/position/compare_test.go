@@ -105,3 +105,24 @@ func TestExpiriesDoNotWin(t *testing.T) {
 		}
 	}
 }
+
+// TestTailsOrderCopiesExactly cuts a stream of writes and heartbeats at two points. A rewrite may hide some writes of either copy.
+func TestTailsOrderCopiesExactly(t *testing.T) {
+	random := rand.New(rand.NewPCG(3, 4))
+	for range 5000 {
+		cut := func() (Copy, int64) {
+			n := random.Int64N(30)
+			tail := Tail{Heartbeat: &Heartbeat{Epoch: 1, ReplID: "h", Offset: 1000 * (1 + n/10)}, Writes: n % 10, Sum: uint32(n)}
+			if tail.Partial = random.IntN(4) == 0; tail.Partial {
+				tail.Writes = random.Int64N(tail.Writes + 1)
+			}
+			return Copy{Heartbeat: tail.Heartbeat, Expired: random.Int64N(9), Keys: random.Int64N(9)}.WithTail(*ParseTail(tail.String())), n
+		}
+		a, x := cut()
+		b, y := cut()
+		order, proven := Compare(a, b)
+		if wrong := order != Older && x < y || order != Newer && x > y; proven && wrong || !a.Tail.Partial && !b.Tail.Partial && (!proven || x == y && order != Same) {
+			t.Fatalf("%v, %v with %d and %d writes: %+v, %+v", order, proven, x, y, a.Tail, b.Tail)
+		}
+	}
+}

@@ -184,3 +184,13 @@ func TestParseUsersOmitsUnknownRules(t *testing.T) {
 		t.Errorf("got users %q, want only ann", got)
 	}
 }
+
+func TestParseUsersReusesUnchangedUsers(t *testing.T) {
+	t.Parallel()
+	log := slog.New(slog.DiscardHandler)
+	before := ParseUsers(map[string]string{"ann": "on nopass", "bob": "on nopass", "eve": "on nopass"}, new(Users), log)
+	now := ParseUsers(map[string]string{"ann": "on nopass", "bob": "off nopass"}, before, log)
+	if now.ByName["ann"] != before.ByName["ann"] || now.ByName["bob"] == before.ByName["bob"] || len(now.ByName) != 2 {
+		t.Errorf("got %v, before %v", now.ByName, before.ByName)
+	}
+}

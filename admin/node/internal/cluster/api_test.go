@@ -32,8 +32,9 @@ func TestAPI(t *testing.T) {
 	apiRefusals(a)
 	apiNodes(a, c)
 	apiSession(a)
-	a.Succeeded["events"], a.Succeeded["makeToken"] = true, true      // see TestAPIEvents and TestJoinToken
-	a.Succeeded["rotateSecret"] = true                                // see TestRotationKeepsClientState
+	a.Succeeded["events"], a.Succeeded["makeToken"] = true, true // see TestAPIEvents and TestJoinToken
+	a.Succeeded["rotateSecret"] = true                           // see TestRotationKeepsClientState
+	a.Expect(200, "DELETE /journal", "")
 	a.Succeeded["acknowledge"] = true                                 // needs a rollback; see TestRollbackAlert
 	a.Succeeded["deleteKeptCopy"], a.Succeeded["resync"] = true, true // see TestForeignReplicaIsOverwrittenOnlyOnRequest
 	for _, id := range []string{"scale", "drain", "restartServers", "cancelTask", "recreateGroup", "setServerSetting"} {
@@ -59,7 +60,7 @@ func TestAPI(t *testing.T) {
 func apiReads(a *nodetest.APIClient) {
 	a.TB.Helper()
 	for _, path := range []string{"/session", "/overview", "/slots", "/groups", "/nodes", "/jobs", "/settings", "/history", "/history?count=2",
-		"/slots/lookup?key=a&key=b", "/fsck", "/export", "/series", "/series/servers?group=1", "/requests", "/keys/big", "/kept", "/secrets", "/sites", "/openapi.json"} {
+		"/slots/lookup?key=a&key=b", "/fsck", "/export", "/series", "/series/servers?group=1", "/requests", "/keys/big", "/kept", "/journal", "/secrets", "/sites", "/openapi.json"} {
 		a.Expect(200, "GET "+path, "")
 	}
 	a.Expect(200, "GET /clients", "")

@@ -83,15 +83,16 @@ func TestExportAndImport(t *testing.T) {
 		t.Fatalf("exit code %d, %s", code, output)
 	}
 	c.WaitReady(0)
-	nodetest.WantExit(t, 0, "", "group", "promote", "1", replica.Addr, "--addr", c.Addr(0))
-	// Simulate an import by a version that did not check for leftover epochs.
-	nodetest.Do(t, replica.Addr, "SET", fence.GroupKey, "1000000")
-	nodetest.Do(t, replica.Addr, "SET", string(fence.AppendFenceKey(nil, 1000000)), "1000000")
-	if code, output := nodetest.RunBinary(t, "group", "promote", "1", master.Addr, "--addr", c.Addr(0)); code == 0 || !strings.Contains(output, "then run codis fsck --repair") {
+	if got := master.Do(t, "GET", fence.GroupKey); got == "1000000" {
+		t.Error("the import has left the old cluster's epoch")
+	}
+	// Simulate an import by a version that did not check for leftover epochs. After a promotion, the leader would repair the key.
+	nodetest.Do(t, master.Addr, "MSET", fence.GroupKey, "1000000", string(fence.AppendFenceKey(nil, 1000000)), "1000000")
+	if code, output := nodetest.RunBinary(t, "group", "promote", "1", replica.Addr, "--addr", c.Addr(0)); code == 0 || !strings.Contains(output, "then run codis fsck --repair") {
 		t.Errorf("exit code %d, %s", code, output)
 	}
 	nodetest.WantExit(t, 0, "2 of about 2 keys", "fsck", "--repair", "--addr", c.Addr(0))
-	nodetest.WantExit(t, 0, "", "group", "promote", "1", master.Addr, "--addr", c.Addr(0))
+	nodetest.WantExit(t, 0, "", "group", "promote", "1", replica.Addr, "--addr", c.Addr(0))
 	for i := range 100 {
 		nodetest.WantGet(t, c.Addr(0), fmt.Sprintf("key:%d", i), fmt.Sprint(i))
 	}

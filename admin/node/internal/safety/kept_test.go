@@ -3,9 +3,7 @@ package safety_test
 import (
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -44,13 +42,12 @@ func TestLosingCopyIsKept(t *testing.T) {
 
 	steps := manualSteps(t, c, g.Addr(0))
 	steps[0]()
-	steps[1]()
 	if g.WantKeys("order:", 7); g.Do("GET", "order:0").Text() != "newer" || g.Do("TTL", "order:6").Int <= 0 || g.Do("EXISTS", "cart:0").Int != 0 {
-		t.Error("the loop must restore only the missing keys of its pattern, with their TTLs")
+		t.Error("the rewind must restore only the missing keys of its pattern, with their TTLs")
 	}
-	steps[2]()
+	steps[1]()
 	g.WantKeys("cart:", 1)
-	steps[3]()
+	steps[2]()
 	if left := nodetest.KeptCopies(t, g.Addr(0)); len(left) != 0 {
 		t.Errorf("still kept: %+v", left)
 	}
@@ -59,22 +56,13 @@ func TestLosingCopyIsKept(t *testing.T) {
 // manualSteps returns a function for each command block in the manual's section "Get keys back", adapted to one copy.
 func manualSteps(t *testing.T, c admin.KeptCopy, node string) (steps []func()) {
 	_, section, _ := strings.Cut(nodetest.ManualPage(t, "kept"), "## Get keys back")
-	scratch, dir := nodetest.FreeAddr(t), filepath.Join(t.TempDir(), "rescue")
-	_, port, _ := strings.Cut(scratch, ":")
-	_, nodePort, _ := strings.Cut(node, ":")
-	t.Cleanup(func() { _ = exec.Command("redis-cli", "-p", port, "SHUTDOWN", "NOSAVE").Run() })
-	const id = "20260301-041500-g2-k7qa"
-	adapt := strings.NewReplacer("/var/lib/codis/kept/"+id, `"$COPY"`, id, c.ID, "/tmp/rescue", dir, "6390", port, "10.0.0.1", "127.0.0.1", "19000", nodePort,
-		"--appendonly yes", map[string]string{"aof": "--appendonly yes", "rdb": "--appendonly no"}[c.Format], "--daemonize yes", "--daemonize yes --pidfile "+dir+"/pid", "codis ", strconv.Quote(nodetest.Binary(t))+" ")
-	for i, block := range regexp.MustCompile("(?s)```\n(.*?)```").FindAllStringSubmatch(section, -1) {
+	adapt := strings.NewReplacer("20260301-041500-g2-k7qa", c.ID, "codis ", strconv.Quote(nodetest.Binary(t))+" ")
+	for _, block := range regexp.MustCompile("(?s)```\n(.*?)```").FindAllStringSubmatch(section, -1) {
 		steps = append(steps, func() {
 			cmd := exec.CommandContext(nodetest.Within(t, nodetest.Timeout), "sh", "-ec", adapt.Replace(block[1]))
-			cmd.Env = append(os.Environ(), "COPY="+c.Path, "CODIS_ADDR="+node)
+			cmd.Env, cmd.Stdin = append(os.Environ(), "CODIS_ADDR="+node), strings.NewReader("y\n")
 			if out, err := cmd.CombinedOutput(); err != nil {
 				t.Fatalf("%s: %v\n%s", block[1], err, out)
-			}
-			if i == 0 {
-				nodetest.Retry(t, scratch, "DBSIZE")
 			}
 		})
 	}
@@ -224,26 +212,14 @@ func TestManagedLosingCopyIsSetAside(t *testing.T) {
 	addr := s.Nodes["n1"].Addr
 	s.Run("scale --groups 1 --replicas 1")
 	nodetest.Do(t, addr, "SET", "order:0", "v")
-	servers := nodetest.Attached(s.Settled().Machines...)
-	slices.SortFunc(servers, func(a, b admin.ManagedServer) int { return strings.Compare(string(a.Role), string(b.Role)) })
-	master, replica := servers[0], servers[1]
-	s.Run("config set restart-guard no")
-	nodetest.WaitFor(t, "plain credentials", func() error {
-		return nodetest.Lacks(nodetest.Flat(s.Direct(replica.Addr, "CONFIG", "GET", "masteruser")), "masteruser  ]")
-	})
-	s.Direct(replica.Addr, "CONFIG", "SET", "masterauth", "wrong") // the leader repairs this only after ten seconds
-	s.Direct(master.Addr, "CLIENT", "KILL", "TYPE", "replica")
-	nodetest.Do(t, addr, "SET", "order:1", "v")
-	s.Run("group promote 1 " + replica.Addr + " --force")
-	c := nodetest.AwaitKept(t, addr)[0]
+	c := s.LoseWrite("order:1")
 	if s.Settled(); c.Format != "aof" || c.Node == nodetest.MasterNode(s.Settled(), "n1", "n2") || nodetest.Do(t, addr, "EXISTS", "order:1").Int != 0 {
 		t.Fatalf("got %+v", c)
 	}
 	nodetest.Do(t, addr, "FLUSHALL") // the copy no longer shares a file with the server
 	steps := manualSteps(t, c, addr)
 	steps[0]()
-	steps[1]()
-	steps[3]()
+	steps[2]()
 	if got := nodetest.Do(t, addr, "EXISTS", "order:0", "order:1").Int; got != 2 {
 		t.Errorf("%d of 2 keys were restored", got)
 	}
