@@ -32,10 +32,14 @@ func TestManualRoleChangesAreReverted(t *testing.T) {
 		return strings.Contains(c.history(), one.Addr+" reconfigured as a replica of "+c.first.Addr) && strings.Contains(c.history(), "it replicates from "+external.Addr)
 	})
 
-	// Swap the roles manually. The configured master is restored, with the writes made in the meantime.
+	// Swap the roles manually. The configured master is restored, with the writes made in the meantime. A heartbeat during the swap would
+	// force a full synchronization, and so a failover.
+	c.stop()
+	c.caughtUp()
 	one.Do(t, "REPLICAOF", "NO", "ONE")
 	one.Do(t, "SET", "k", "manually")
 	c.first.Do(t, "REPLICAOF", "127.0.0.1", fmt.Sprint(one.Port))
+	c.wake()
 	c.wait("the master to be put back", func(g topology.Group) bool {
 		return mustInspect(t, redis.Target{Addr: c.first.Addr}).Role == redis.RoleMaster && strings.Contains(c.history(), "is the master again")
 	})

@@ -138,7 +138,7 @@ func TestOldStateStaysOld(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := moving(t).clone()
-	s.Format, s.Stamps = oldestFormat, Stamps{} // the oldest format has no stamps
+	s.Format, s.Stamps, s.Journal = oldestFormat, Stamps{}, Journal{} // the oldest format has neither
 	s = mustApply(t, s, SettingSet{Name: "timeout", Value: "5s"})
 	for _, path := range pathsOf(mustEncode(t, s)) {
 		if !strings.Contains("\n"+string(text), "\n"+path+"\n") {
