@@ -26,6 +26,8 @@ type options struct {
 	clients     int
 	loops       int
 	idle        int
+	keys        int
+	baseline    string
 	only        string
 	proxies     string
 	codis       string
@@ -46,6 +48,8 @@ func parseFlags(args []string) (options, error) {
 	f.IntVar(&o.clients, "clients", 50, "connections of the load")
 	f.IntVar(&o.loops, "loops", 1, "event loops of codis")
 	f.IntVar(&o.idle, "idle", 10_000, "idle connections")
+	f.IntVar(&o.keys, "keys", 1_000_000, "keys of journal-rewind")
+	f.StringVar(&o.baseline, "baseline", "", "codis binary of another version, with which journal-cost compares")
 	f.StringVar(&o.only, "only", "", "comma list of workloads or their prefixes, see --list")
 	f.StringVar(&o.proxies, "proxies", "direct,twemproxy,haproxy,constant,codis", "comma list of what to measure")
 	f.StringVar(&o.codis, "codis", "", "codis binary; built from the current directory when empty")
@@ -102,6 +106,9 @@ func run(ctx context.Context, args []string) error {
 		for _, w := range siteWorkloads {
 			fmt.Printf("%-12s %s\n", w.name, w.title)
 		}
+		for _, w := range journalWorkloads {
+			fmt.Printf("%-12s %s\n", w.name, w.title)
+		}
 		return nil
 	}
 	// Debian installs nutcracker in a directory that is only on root's PATH.
@@ -156,6 +163,13 @@ func run(ctx context.Context, args []string) error {
 	for _, w := range siteWorkloads {
 		if o.wants(w.name) && slices.Contains(o.proxyList(), codis) {
 			if err := b.measureSites(ctx, w, &r); err != nil {
+				return fmt.Errorf("%s: %w", w.name, err)
+			}
+		}
+	}
+	for _, w := range journalWorkloads {
+		if o.wants(w.name) && slices.Contains(o.proxyList(), codis) {
+			if err := b.measureJournal(ctx, w, &r); err != nil {
 				return fmt.Errorf("%s: %w", w.name, err)
 			}
 		}

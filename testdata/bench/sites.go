@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"codis/admin"
 	"codis/admin/demo"
 	"codis/router/resp/resptest"
 	"codis/testdata/lab"
@@ -40,17 +39,13 @@ type siteBench struct {
 	add func(measure string, value, goal float64)
 }
 
-func (b *bench) measureSites(ctx context.Context, w siteWorkload, r *report) (err error) {
-	l, err := lab.New(w.name)
+// withManagedLab runs work in a new lab, and stops the managed servers that it leaves.
+func (b *bench) withManagedLab(ctx context.Context, name string, work func(*lab.Lab) error) (err error) {
+	l, err := lab.New(name)
 	if err != nil {
 		return err
 	}
 	defer l.Close(false)
-	s := &siteBench{bench: b, add: func(measure string, value, goal float64) { r.addControl(w.title, measure, value, goal) }}
-	if w.linked {
-		s.link = link.New()
-		defer s.link.Close()
-	}
 	if err := b.build(ctx); err != nil {
 		return err
 	}
@@ -59,12 +54,23 @@ func (b *bench) measureSites(ctx context.Context, w siteWorkload, r *report) (er
 		return err
 	}
 	defer func() { l.Stop(); err = errors.Join(err, janitor.Close()) }()
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(2+b.rounds)*time.Minute)
-	defer cancel()
-	if s.Cluster, err = link.StartCluster(ctx, l, link.ClusterSpec{Codis: b.codis, RedisServer: b.redisServer, Groups: 3, Link: s.link}); err != nil {
-		return err
+	return work(l)
+}
+
+func (b *bench) measureSites(ctx context.Context, w siteWorkload, r *report) error {
+	s := &siteBench{bench: b, add: func(measure string, value, goal float64) { r.addControl(w.title, measure, value, goal) }}
+	if w.linked {
+		s.link = link.New()
+		defer s.link.Close()
 	}
-	return w.measure(s, ctx)
+	return b.withManagedLab(ctx, w.name, func(l *lab.Lab) (err error) {
+		ctx, cancel := context.WithTimeout(ctx, time.Duration(2+b.rounds)*time.Minute)
+		defer cancel()
+		if s.Cluster, err = link.StartCluster(ctx, l, link.ClusterSpec{Codis: b.codis, RedisServer: b.redisServer, Groups: 3, Link: s.link}); err != nil {
+			return err
+		}
+		return w.measure(s, ctx)
+	})
 }
 
 // run runs a codis command on a node of a site, and returns once its work is done.
@@ -100,13 +106,10 @@ func (s *siteBench) measureCost(ctx context.Context) error {
 			if err := await(ctx, settled); err != nil {
 				return err
 			}
-			before, errBefore := s.primaryCPU(ctx)
-			result, err := s.benchmark(ctx, w, target{port: s.Primary.Nodes[0].Port})
-			after, errAfter := s.primaryCPU(ctx)
-			if err := errors.Join(errBefore, err, errAfter); err != nil {
+			result, err := s.loadCluster(ctx, w, s.Primary.Nodes)
+			if err != nil {
 				return err
 			}
-			result.cpu = float64((after - before).Microseconds()) / float64(w.requests)
 			samples[standby] = append(samples[standby], result)
 		}
 	}
@@ -115,27 +118,6 @@ func (s *siteBench) measureCost(ctx context.Context) error {
 	s.add("ops/s, with / without", with.ops/without.ops, 0)
 	s.add("primary site's CPU per op, with / without", with.cpu/without.cpu, 0)
 	return nil
-}
-
-// primaryCPU returns the CPU time of the primary site's nodes and servers.
-func (s *siteBench) primaryCPU(ctx context.Context) (total time.Duration, err error) {
-	var f admin.Fleet
-	err = demo.Query(ctx, s.Primary.Nodes[0].Addr, &f, "CODIS.SERVERS")
-	count := func(pid int) {
-		used, failed := lab.CPUTime(pid)
-		total, err = total+used, errors.Join(err, failed)
-	}
-	for _, n := range s.Primary.Nodes {
-		count(n.PID())
-	}
-	for _, m := range f.Machines {
-		for _, server := range m.Servers {
-			if m.Site == s.Primary.Name && server.PID != nil {
-				count(*server.PID)
-			}
-		}
-	}
-	return total, err
 }
 
 func (s *siteBench) measureLink(ctx context.Context) error {
