@@ -110,7 +110,7 @@ func (c *cluster) write(ctx context.Context, b batch) (existing int64, err error
 			}
 			for _, reply := range replies {
 				switch {
-				case bytes.HasPrefix(reply, []byte("-BUSYKEY")), string(reply) == notRenamed:
+				case bytes.HasPrefix(reply, []byte("-BUSYKEY")), string(reply) == notRenamed, pipeline.IsNull(reply):
 					if !repeated { // otherwise the first attempt has probably created it
 						existing++
 					}

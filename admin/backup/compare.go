@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"math/bits"
 	"slices"
 	"strconv"
 	"time"
@@ -24,6 +25,8 @@ const (
 	pageBytes = 4 << 20
 	// keyOverhead is the memory of a key in the hash tables of its database, beyond what MEMORY USAGE reports.
 	keyOverhead = 32
+	// stringOverhead is what MEMORY USAGE reports for a string, beyond its name and value.
+	stringOverhead = 40
 )
 
 // bigKeys selects the values that would block a server for too long in DUMP or RESTORE.
@@ -31,7 +34,9 @@ var bigKeys = fence.Limits{Bytes: 16 << 20, Elements: 100_000}
 
 // value is a key's former value.
 type value struct {
+	// payload is the result of DUMP, or the value itself if isString is set.
 	key, payload []byte
+	isString     bool
 	// expiry is in Unix milliseconds, or -1.
 	expiry, memory int64
 	// pieces replaces payload for a big key.
@@ -97,7 +102,7 @@ func (r *rewinder) read(ctx context.Context, group int, t redis.Target, pages ch
 			}
 			return ctx.Err()
 		}
-		big, err := readOnce(ctx, conn, selection{db: db, count: loaded.Keyspace[db], match: r.Match, big: bigKeys}, func(v mover.Value) error {
+		big, err := readOnce(ctx, conn, selection{db: db, count: loaded.Keyspace[db], match: r.Match, big: bigKeys, plain: !r.hasOldServer}, func(v mover.Value) error {
 			if !owned(db, v.Key()) {
 				return nil
 			}
@@ -118,7 +123,38 @@ func (r *rewinder) read(ctx context.Context, group int, t redis.Target, pages ch
 
 func valueOf(v mover.Value) value {
 	payload, expiry := v.Dump()
-	return value{key: bytes.Clone(v.Key()), payload: bytes.Clone(payload), expiry: expiry, memory: max(v.Memory(), int64(len(payload)))}
+	memory := max(v.Memory(), int64(len(payload)))
+	if v.IsString() { // it was not measured
+		memory = stringOverhead + allocated(len(v.Key())) + allocated(len(payload))
+	}
+	return value{key: bytes.Clone(v.Key()), payload: bytes.Clone(payload), isString: v.IsString(), expiry: expiry, memory: memory}
+}
+
+// allocated returns the memory of a string of n bytes. The allocator has four sizes for each power of two.
+func allocated(n int) int64 {
+	const header = 6
+	step := max(16, 1<<bits.Len(uint(n+header-1))/8)
+	return int64((n + header + step - 1) / step * step)
+}
+
+// command returns the command that writes the value. In ModeMissing, the server refuses to overwrite a key that a client has just created.
+func (v value) command(mode Mode) [][]byte {
+	expiry := strconv.AppendInt(nil, max(v.expiry, 0), 10)
+	if !v.isString {
+		args := [][]byte{[]byte("RESTORE"), v.key, expiry, v.payload, []byte("ABSTTL"), []byte("REPLACE")}
+		if mode == ModeMissing {
+			return args[:5]
+		}
+		return args
+	}
+	args := append(make([][]byte, 0, 6), []byte("SET"), v.key, v.payload)
+	if v.expiry >= 0 {
+		args = append(args, []byte("PXAT"), expiry)
+	}
+	if mode == ModeMissing {
+		args = append(args, []byte("NX"))
+	}
+	return args
 }
 
 // countExpired makes a temporary server a master, and returns a function that returns the number of selected keys that it has
@@ -208,11 +244,7 @@ func (r *rewinder) decide(ctx context.Context, p page) error {
 			}
 			continue
 		}
-		args := [][]byte{[]byte("RESTORE"), v.key, strconv.AppendInt(nil, max(v.expiry, 0), 10), v.payload, []byte("ABSTTL"), []byte("REPLACE")}
-		if r.Mode == ModeMissing { // the server then refuses to overwrite a key that a client has just created
-			args = args[:5]
-		}
-		b.add(args...)
+		b.add(v.command(r.Mode)...)
 		b.count(r.groupOf(p.db, v.key), cost{v.memory - sizes[i], int64(len(v.key) + len(v.payload) + 64)})
 	}
 	return r.writes.add(b)
@@ -256,18 +288,28 @@ func (r *rewinder) findSame(ctx context.Context, p page, sizes []int64, same []b
 	before := time.Now().UnixMilli()
 	replies, err := r.cluster.query(ctx, p.db, func(conn *pipeline.Conn) {
 		for _, i := range candidates {
-			conn.AddKey("DUMP", p.values[i].key)
-			conn.AddKey(r.expiryCommand, p.values[i].key)
+			read, readExpiry := "DUMP", "PEXPIRETIME"
+			if p.values[i].isString {
+				read = "MGET" // unlike GET, it accepts any type
+			} else if r.hasOldServer {
+				readExpiry = "PTTL"
+			}
+			conn.AddKey(read, p.values[i].key)
+			conn.AddKey(readExpiry, p.values[i].key)
 		}
 	})
 	for n := 0; n < len(replies); n += 2 {
 		i := candidates[n/2]
-		payload, _ := (&pipeline.Walker{Rest: replies[n]}).Text() // nil if the key was just deleted
+		payload, _ := (&pipeline.Walker{Rest: bytes.TrimPrefix(replies[n], []byte("*1\r\n"))}).Text() // nil if the key was just deleted
 		expiry, _ := (&pipeline.Walker{Rest: replies[n+1]}).Integer()
-		if want := p.values[i].expiry; r.expiryCommand == "PTTL" && expiry >= 0 && before+expiry <= want && want <= time.Now().UnixMilli()+expiry {
+		if want := p.values[i].expiry; r.hasOldServer && expiry >= 0 && before+expiry <= want && want <= time.Now().UnixMilli()+expiry {
 			expiry = want
 		}
-		same[i] = expiry == p.values[i].expiry && rdb.SameValue(payload, p.values[i].payload)
+		equal := rdb.SameValue
+		if p.values[i].isString {
+			equal = bytes.Equal
+		}
+		same[i] = expiry == p.values[i].expiry && payload != nil && equal(payload, p.values[i].payload)
 	}
 	return err
 }

@@ -196,6 +196,8 @@ type selection struct {
 	// match is a pattern, or empty for all keys. big selects the keys that are only listed; the zero value selects none.
 	match string
 	big   fence.Limits
+	// plain allows strings to be read without DUMP.
+	plain bool
 }
 
 // readOnce reads every selected key exactly once, and returns the names of the big ones. SCAN may return a key twice, and Redis exits
@@ -207,6 +209,9 @@ func readOnce(ctx context.Context, c *pipeline.Conn, s selection, visit func(mov
 	}
 	if err != nil {
 		return nil, err
+	}
+	if s.plain {
+		reader.PlainStrings()
 	}
 	seen, options, persistent := keySet{}, []string{"MATCH", s.match}, int64(0)
 	if s.match == "" {

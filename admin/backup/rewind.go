@@ -93,8 +93,8 @@ type rewinder struct {
 	// owners and placement put the keys in today's groups.
 	owners    []int
 	placement *topology.Placement
-	// expiryCommand is PEXPIRETIME, or PTTL if a server is older than Redis 7.
-	expiryCommand string
+	// hasOldServer means that a server is older than Redis 7, and so lacks PEXPIRETIME.
+	hasOldServer bool
 	// deletions are applied before writes, to free memory.
 	deletions, writes spool
 	// former holds the selected keys that existed then, by database. Only ModeExact fills it.
@@ -141,11 +141,11 @@ func (r *rewinder) prepare(ctx context.Context) (err error) {
 	if err := r.useTLS(e); err != nil {
 		return err
 	}
-	r.owners, r.placement, r.expiryCommand = owners(e.Slots), (&topology.State{Rules: e.Rules}).Placement(), "PEXPIRETIME"
+	r.owners, r.placement = owners(e.Slots), (&topology.State{Rules: e.Rules}).Placement()
 	for _, g := range e.Groups {
 		for _, server := range g.Servers {
 			if version, _ := redis.ParseVersion(server.Version); version.Major < 7 {
-				r.expiryCommand = "PTTL"
+				r.hasOldServer = true
 			}
 		}
 	}

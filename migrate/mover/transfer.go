@@ -43,6 +43,9 @@ func NewReader(ctx context.Context, from *pipeline.Conn, f Format) (*Transfer, e
 	return t, err
 }
 
+// PlainStrings makes a reader return most strings as they are, which is several times faster than DUMP; see Value.IsString.
+func (t *Transfer) PlainStrings() { t.restores = false }
+
 func (t *Transfer) use(f Format) {
 	if t.format, t.noDump = f, f.NoDump != ""; t.noDump {
 		t.age, t.restores = "", false
@@ -87,6 +90,9 @@ func (v Value) Key() []byte { return pipeline.Text(v.item.name) }
 func (v Value) Dump() (payload []byte, expiry int64) {
 	return pipeline.Text(v.item.value), v.item.expiry
 }
+
+// IsString reports whether Dump returns a string's value instead of a payload.
+func (v Value) IsString() bool { return v.item.string }
 
 // Memory returns the size of the key on the source, in bytes, or 0 if that is unknown.
 func (v Value) Memory() int64 {

@@ -189,6 +189,6 @@ func (j *journalBench) fillAndFlush(ctx context.Context, n *lab.Node, dir string
 	lab.Sleep(ctx, tolerance)
 	at = time.Now().Format(time.RFC3339Nano)
 	lab.Sleep(ctx, tolerance)
-	_, err = c.Do(ctx, "FLUSHALL")
+	_, err = c.Do(ctx, "FLUSHALL", "ASYNC")
 	return at, err
 }

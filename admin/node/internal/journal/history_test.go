@@ -160,8 +160,20 @@ func TestRewindMatchesReplay(t *testing.T) {
 	s.PowerOff(lost)
 	s.Await("the failover", func(f admin.Fleet) bool { return nodetest.MasterNode(f, lost) == "" })
 	s.do("DBSIZE")
+	// From a failover until the old master is in sync again, only one machine has the group's writes.
+	var gaps []admin.JournalGap
+	for _, g := range s.journal().Groups {
+		gaps = append(gaps, g.Gaps...)
+	}
+	if len(gaps) > 1 {
+		t.Errorf("one failover has left the gaps %+v", gaps)
+	}
 	for range 2 {
-		s.rewindTo(start.Add(time.Duration(s.random.Int64N(int64(end.Sub(start))))))
+		at := start.Add(time.Duration(s.random.Int64N(int64(end.Sub(start)))))
+		if len(gaps) > 0 && at.UnixMilli() > gaps[0].From-2000 && at.UnixMilli() < gaps[0].Until {
+			at = time.UnixMilli(gaps[0].Until + 1)
+		}
+		s.rewindTo(at)
 	}
 }
 
