@@ -20,11 +20,11 @@ import (
 )
 
 const (
-	// pageKeys and pageBytes bound the keys that are compared with the cluster's at once.
+	// pageKeys and pageBytes bound the keys that are compared with the cluster's in one step.
 	pageKeys  = 1000
 	pageBytes = 4 << 20
-	// keyOverhead is the memory of a key in the hash tables of its database, beyond what MEMORY USAGE reports.
-	keyOverhead = 32
+	// keyOverhead and ttlOverhead are the memory of a key in the hash tables of its database, beyond what MEMORY USAGE reports.
+	keyOverhead, ttlOverhead = 16, 40
 	// stringOverhead is what MEMORY USAGE reports for a string, beyond its name and value.
 	stringOverhead = 40
 )
@@ -132,9 +132,15 @@ func valueOf(v mover.Value) value {
 
 // allocated returns the memory of a string of n bytes. The allocator has four sizes for each power of two.
 func allocated(n int) int64 {
-	const header = 6
-	step := max(16, 1<<bits.Len(uint(n+header-1))/8)
-	return int64((n + header + step - 1) / step * step)
+	size := n + 10 // with the header and the final zero
+	switch {
+	case n < 32:
+		size = n + 2
+	case n < 256:
+		size = n + 4
+	}
+	step := max(16, 1<<bits.Len(uint(size-1))/8)
+	return int64((size + step - 1) / step * step)
 }
 
 // command returns the command that writes the value. In ModeMissing, the server refuses to overwrite a key that a client has just created.
@@ -229,7 +235,9 @@ func (r *rewinder) decide(ctx context.Context, p page) error {
 		switch {
 		case sizes[i] == 0:
 			r.result.Create.add(p.db, v.key)
-			v.memory += keyOverhead
+			if v.memory += keyOverhead; v.expiry >= 0 {
+				v.memory += ttlOverhead
+			}
 		case r.Mode == ModeMissing || same[i]:
 			r.result.Unchanged++
 			continue

@@ -47,7 +47,7 @@ type origin struct {
 	// file is a backup's file, which this process sends to the server from path; nil if the server starts with its data.
 	file *dataFile
 	path string
-	// warning says what the data may lack.
+	// warning describes what the data may lack.
 	warning string
 }
 

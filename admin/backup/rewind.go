@@ -16,7 +16,7 @@ import (
 	"codis/router/resp"
 )
 
-// Mode says which keys a rewind may change.
+// Mode selects the keys that a rewind may change.
 type Mode string
 
 const (

@@ -14,7 +14,7 @@ var (
 	ageTerm  = regexp.MustCompile(`^(\d+(?:\.\d+)?) ?(seconds?|secs?|s|minutes?|mins?|m|hours?|hrs?|h|days?|d),? ?`)
 )
 
-// parseMoment parses a time as people type it. A time of day means its latest occurrence, and a time without a zone is in now's.
+// parseMoment parses a time as people type it. A time of day means its latest occurrence, and a time without a zone is in the zone of now.
 func parseMoment(text string, now time.Time) (time.Time, error) {
 	text = strings.Join(strings.Fields(strings.Trim(text, `"' `)), " ")
 	if m := unixTime.FindStringSubmatch(text); m != nil {

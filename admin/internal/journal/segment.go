@@ -207,6 +207,9 @@ func (s *Store) replaceLocked(server string, next *entry) {
 			}
 		}
 		_ = writeRecord(filepath.Join(e.dir, segmentFile), e.Segment) // otherwise the next Open closes it again
+		if len(s.grown) == 0 {
+			s.grown <- struct{}{}
+		}
 	}
 	if s.live[server] = next; next == nil {
 		delete(s.live, server)

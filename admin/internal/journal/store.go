@@ -50,6 +50,8 @@ type Store struct {
 	history, kept string
 	// status is the result of the last Prune.
 	status atomic.Pointer[Status]
+	// grown signals that a segment has become history, so that pruning keeps up with any rate of writes.
+	grown chan struct{}
 
 	mu sync.Mutex // guards the fields below, and the records of the entries
 	// entries holds all directories of history and kept.
@@ -80,6 +82,7 @@ func Open(cfg Config) (*Store, error) {
 	}
 	cfg.Dir, cfg.Logger = dir, cfg.Logger.With("component", "journal")
 	s := &Store{cfg: cfg, history: filepath.Join(dir, "journal"), kept: filepath.Join(dir, "kept"), live: map[string]*entry{}, failures: map[string]string{}}
+	s.grown = make(chan struct{}, 1)
 	s.status.Store(new(Status))
 	readRecord(filepath.Join(s.history, purgeFile), &s.purge)
 	for _, root := range []string{s.history, s.kept} {
@@ -119,7 +122,7 @@ func (s *Store) load(dir string) {
 func (s *Store) Run(ctx context.Context) {
 	var pruning sync.WaitGroup
 	pruning.Go(func() { // separate, because deleting a large file can take longer than a rewrite
-		for wait(ctx, nil) {
+		for wait(ctx, s.grown) {
 			s.rewritePurged(ctx)
 			s.Prune(time.Now())
 		}

@@ -207,3 +207,23 @@ func TestRewindFromBackupWithExternalServers(t *testing.T) {
 	nodetest.WantExit(t, 2, "rewind from a backup with --from", "rewind", "--to", "0s", "--addr", c.addr)
 	nodetest.WantExit(t, 1, "--redis-server", "rewind", "--from", dir, "--redis-server", "/nowhere", "--addr", c.addr)
 }
+
+// TestRewindRefillsAnAlmostFullCache checks that the memory estimate is close, and that no key is evicted if it does not fit.
+func TestRewindRefillsAnAlmostFullCache(t *testing.T) {
+	t.Parallel()
+	const keys = 50_000
+	c := newCluster(t, 1, 0)
+	master := c.servers()[0]
+	c.do("EVAL", "for i=1,ARGV[1] do redis.call('SET','{a}'..i,string.rep('v',i%400),unpack(i%2==0 and {'EX',1000} or {})) end", "1", "{a}", strconv.Itoa(keys))
+	then := c.moment()
+	used := resp.ParseInfo(c.Direct(master.Addr, "INFO", "memory").Text()).Int("used_memory")
+	c.do("FLUSHALL")
+	c.Run("server config set maxmemory-policy allkeys-lru")
+	c.Run(fmt.Sprint("server config set maxmemory ", used*95/100))
+	c.Refuses("rewind --yes --to "+then, "more memory", "nothing was changed")
+	c.Run(fmt.Sprint("server config set maxmemory ", used*125/100))
+	c.Run("rewind --yes --to " + then)
+	if got := c.do("DBSIZE").Int; got != keys {
+		t.Errorf("got %d of %d keys", got, keys)
+	}
+}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
 	"codis/testdata/lab/ledger"
 )
 
@@ -163,4 +164,29 @@ func TestFailoverWithFullFollower(t *testing.T) {
 	}
 	nodetest.Must(t, os.Remove(full.filler()))
 	nodetest.WantGet(t, full.Addr, "key", "new")
+}
+
+// TestJournalNeverFillsTheDisk writes twice the size of the disk to a managed server.
+func TestJournalNeverFillsTheDisk(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	const disk, size = 256 << 20, 16 << 10
+	p := startOnSmallDisk(t, "n1", disk, "--servers", "1", "--server-port", fmt.Sprint(nodetest.FreeServerPorts(t)))
+	p.WaitReady(t)
+	s := &nodetest.Site{T: t, Nodes: map[string]*nodetest.Process{"n1": p.Process}}
+	s.Relax()
+	s.Run("config set kept-copy-max-bytes 1gb")
+	s.Run("server config set auto-aof-rewrite-min-size 4mb")
+	s.Run("scale --groups 1 --replicas 0")
+	server := nodetest.Attached(s.Settled().Machines...)[0]
+	t.Cleanup(func() { p.Kill(); _ = syscall.Kill(*server.PID, syscall.SIGKILL) }) // its pid file is in the other mount namespace
+	c, value := nodetest.DialNode(t, p.Addr), strings.Repeat("v", size)
+	for i := range 2 * disk / size {
+		nodetest.MustDo(t, c, "SET", fmt.Sprint("k", i%10), value)
+	}
+	nodetest.AwaitWarning(t, p.Addr, "journal-short", "reaches back only")
+	log := string(resptest.ReadFile(t, filepath.Join(filepath.Dir(p.filler()), "servers", server.ID, "redis.log")))
+	if strings.Contains(log, "No space") || !strings.Contains(log, "rewrite finished successfully") {
+		t.Errorf("a rewrite has failed:\n%s", log)
+	}
 }
