@@ -68,6 +68,9 @@ type JournalNode struct {
 func (o *Ops) journal(ctx context.Context, _ Caller, _ none) (Journal, error) {
 	s := o.cfg.Store.State()
 	j := Journal{MaxAgeSeconds: int64(s.Settings.Duration("journal-max-age").Seconds())}
+	if err := checkJournalFormat(s); err != nil {
+		return j, err
+	}
 	var found map[string]journal.Status
 	if o.cfg.Safety.Journals != nil {
 		found = o.cfg.Safety.Journals(ctx)
@@ -96,8 +99,8 @@ func (o *Ops) journal(ctx context.Context, _ Caller, _ none) (Journal, error) {
 		j.Groups = append(j.Groups, journalGroup(s, label, stretches[label]))
 	}
 	slices.SortStableFunc(j.Groups, func(a, b JournalGroup) int { return a.Group - b.Group })
-	if first, found := j.nearest(s, 0); found {
-		j.From = &first
+	if ends := j.nearest(s, 0); ends != nil {
+		j.From = &ends[0]
 	}
 	return j, nil
 }
@@ -138,7 +141,7 @@ func (o *Ops) journalPurge(ctx context.Context, who Caller, _ none) (done Notes,
 		}
 	}
 	if pending := slices.Concat(nodes["purging"], nodes["failing"], nodes["unreachable"]); pending != nil {
-		done.Addf("the purge is not complete on %s; it continues once their servers are up, and CODIS.JOURNAL shows its state", strings.Join(pending, ", "))
+		done.Addf("the purge is not complete on %s; it continues once their servers are up, and CODIS.JOURNAL shows its state; check CODIS.KEPT afterwards", strings.Join(pending, ", "))
 	}
 	if kept, _ := o.keptCopies(ctx, who, none{}); len(kept) > 0 {
 		done.Addf("%d kept copies remain, and may hold deleted data; CODIS.KEPT lists them", len(kept))

@@ -67,17 +67,34 @@ func (t *unixMillis) ParseArg(arg string) error {
 	return nil
 }
 
+// checkJournalFormat returns an error until all nodes keep a journal.
+func checkJournalFormat(s *topology.State) error {
+	if s.Format < topology.JournalFormat {
+		return operation.Refuse(topology.CodeUpgrade, "upgrade every node; CODIS.NODES shows their versions", "the journal starts with storage format %d", topology.JournalFormat)
+	}
+	return nil
+}
+
 func (o *Ops) rewindPlan(ctx context.Context, who Caller, r rewindTime) (p RewindPlan, err error) {
 	s, at := o.cfg.Store.State(), int64(r.At)
-	if err := s.Admit(topology.Command{Body: topology.RewindNote{}}); err != nil {
+	if err := checkJournalFormat(s); err != nil {
 		return p, err
 	}
 	if at > time.Now().UnixMilli() {
 		return p, operation.BadArg("%s is in the future; the time on node %s is %s", topology.FormatTime(at), o.cfg.Store.Status().ID, topology.FormatTime(time.Now().UnixMilli()))
 	}
+	p, lacking := o.planAt(ctx, s, at)
+	if lacking != "" {
+		return p, cmp.Or(ctx.Err(), o.uncovered(ctx, who, at, lacking))
+	}
+	return p, nil
+}
+
+// planAt returns the plan for a time, or else names the part of the journal that does not cover it.
+func (o *Ops) planAt(ctx context.Context, s *topology.State, at int64) (p RewindPlan, lacking string) {
 	then := s.At(at)
 	if then == nil || o.cfg.Safety.Locate == nil {
-		return p, o.uncovered(ctx, who, at, "the journal")
+		return p, "the journal"
 	}
 	moment := journal.Moment{At: at}
 	for id := range then.Groups {
@@ -87,7 +104,7 @@ func (o *Ops) rewindPlan(ctx context.Context, who Caller, r rewindTime) (p Rewin
 	for _, id := range sortedKeys(then.Groups) {
 		sources := bestSources(slices.DeleteFunc(slices.Clone(found), func(v journal.Source) bool { return v.Label != then.Label(id) }))
 		if sources == nil {
-			return p, cmp.Or(ctx.Err(), o.uncovered(ctx, who, at, fmt.Sprint("the journal of group ", id)))
+			return p, fmt.Sprint("the journal of group ", id)
 		}
 		p.Groups = append(p.Groups, RewindGroup{id, sources})
 	}
@@ -95,7 +112,7 @@ func (o *Ops) rewindPlan(ctx context.Context, who Caller, r rewindTime) (p Rewin
 		p.Owners = append(p.Owners, slot.Group)
 	}
 	p.Rules, p.Databases = then.Rules, s.Fleet.Databases
-	return p, nil
+	return p, ""
 }
 
 // bestSources orders the sources of a group, and drops those that may lack writes. It returns nil unless one is complete. The best
@@ -121,9 +138,17 @@ func bestSources(sources []journal.Source) []journal.Source {
 // uncovered returns the error for a time that a part of the journal does not cover.
 func (o *Ops) uncovered(ctx context.Context, who Caller, at int64, what string) error {
 	j, _ := o.journal(ctx, who, none{})
-	hint := "no time is covered: that needs managed servers with Redis 7 or later, or Valkey, in every group; rewind from a backup with --from"
-	if nearest, found := j.nearest(o.cfg.Store.State(), at); found {
-		hint = "the nearest time that it covers is " + topology.FormatTime(nearest)
+	s, hint := o.cfg.Store.State(), "no time is covered: that needs managed servers with Redis 7 or later, or Valkey, in every group; rewind from a backup with --from"
+	if s.Rewindable() {
+		hint = "see CODIS.JOURNAL, or rewind from a backup with --from"
+	}
+	const maxTries = 8
+	ends := j.nearest(s, at)
+	for _, end := range ends[:min(len(ends), maxTries)] {
+		if _, lacking := o.planAt(ctx, s, end); lacking == "" {
+			hint = "the nearest time that it covers is " + topology.FormatTime(end)
+			break
+		}
 	}
 	for _, node := range j.Nodes {
 		if node.State == "unreachable" {
@@ -134,8 +159,8 @@ func (o *Ops) uncovered(ctx context.Context, who Caller, at int64, what string) 
 	return operation.Refuse(topology.CodeBadArg, hint, "%s does not cover %s", what, topology.FormatTime(at))
 }
 
-// nearest returns the whole second that is closest to a time, among those at the ends of the periods that the journal covers.
-func (j Journal) nearest(s *topology.State, at int64) (nearest int64, found bool) {
+// nearest returns the whole seconds at the ends of the periods that the journal covers, ordered by their distance from a time.
+func (j Journal) nearest(s *topology.State, at int64) (covered []int64) {
 	// The last write of a replica is usually the heartbeat that confirms the second before it.
 	first, last := func(from int64) int64 { return from/1000*1000 + 1000 }, func(until int64) int64 { return until/1000*1000 - 1000 }
 	ends, groups := []int64{first(s.Journal.Since), first(s.Journal.LastChange())}, map[string]JournalGroup{}
@@ -154,10 +179,10 @@ func (j Journal) nearest(s *topology.State, at int64) (nearest int64, found bool
 			g := groups[then.Label(id)]
 			return g.From == nil || end < *g.From || end > *g.Until || slices.ContainsFunc(g.Gaps, func(gap JournalGap) bool { return gap.From < end && end < gap.Until })
 		}) {
-			return end, true
+			covered = append(covered, end)
 		}
 	}
-	return 0, false
+	return covered
 }
 
 // RewindLoad asks a node for a temporary server with a source's files, with a kept copy, or with no data.

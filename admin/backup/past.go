@@ -83,7 +83,7 @@ func (c Config) pastAt(ctx context.Context, at time.Time) (*past, error) {
 		for _, source := range g.Sources {
 			o := origin{load: admin.RewindLoad{Source: source}}
 			if source.Cut.Promoted && !source.Master {
-				o.warning = fmt.Sprintf("warning: group %d may be incomplete: it failed over after that time, and the journal of its old master is unavailable, "+
+				o.warning = fmt.Sprintf("warning: group %d may be incomplete: it failed over after that time, and the journal of its old master is unreachable or damaged, "+
 					"so any writes that the failover lost are missing; see codis history", g.ID)
 			}
 			own.origins = append(own.origins, o)

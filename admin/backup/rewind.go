@@ -10,6 +10,7 @@ import (
 
 	"codis/admin"
 	"codis/internal/usertext"
+	"codis/migrate/pipeline"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 	"codis/router/bytesize"
@@ -149,6 +150,11 @@ func (r *rewinder) prepare(ctx context.Context) (err error) {
 			}
 		}
 	}
+	if r.DB != nil {
+		if err := r.cluster.do(ctx, *r.DB, func(*pipeline.Conn) error { return nil }); err != nil {
+			return fmt.Errorf("select database %d: %w", *r.DB, err)
+		}
+	}
 	masters := &masters{Config: r.Config}
 	if err := masters.check(ctx, nil); err != nil { // fail before the slow part if a password is missing
 		return err
@@ -186,7 +192,8 @@ func (r *rewinder) need() usage {
 func (r *rewinder) checkDisks(ctx context.Context) error {
 	var servers admin.Fleet
 	var j admin.Journal
-	if err := cmp.Or(r.call(ctx, &servers, "CODIS.SERVERS"), r.call(ctx, &j, "CODIS.JOURNAL")); unsupported(err) {
+	err := cmp.Or(r.call(ctx, &servers, "CODIS.SERVERS"), r.call(ctx, &j, "CODIS.JOURNAL"))
+	if refusal, ok := errors.AsType[*resp.ServerError](err); unsupported(err) || ok && refusal.Code == string(topology.CodeUpgrade) {
 		return nil
 	} else if err != nil {
 		return err

@@ -88,7 +88,7 @@ func (s *session) rewinding(args []string, c *backup.Config) (r backup.Rewinding
 	for _, name := range []string{"to", "from", "match", "db"} {
 		for i, value := range *s.c.Generic(name).(*repeated) {
 			if given[name] = value; i > 0 || value == "" {
-				return r, usagef("--%s takes one value that is not empty", name)
+				return r, usagef("--%s must have a value, and can be given only once", name)
 			}
 		}
 	}

@@ -147,7 +147,8 @@ func (s *State) Journaled(group int) bool { return s.Format >= JournalFormat && 
 func (s *State) Rewindable() bool {
 	checked := map[int]bool{0: true}
 	for _, slot := range s.Slots {
-		if !checked[slot.Group] && !s.Journaled(slot.Group) {
+		// Redis 6.2, the oldest version that nodes run, records no times.
+		if !checked[slot.Group] && (!s.Journaled(slot.Group) || slices.ContainsFunc(s.Groups[slot.Group].Servers, func(v Server) bool { return strings.HasPrefix(v.Version, "6.") })) {
 			return false
 		}
 		checked[slot.Group] = true

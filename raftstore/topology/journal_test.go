@@ -79,3 +79,15 @@ func TestFlushesLeaveRoomInTheHistory(t *testing.T) {
 		t.Errorf("got the flushes at %v among %d changes", got, len(s.History))
 	}
 }
+
+func TestFlushNoteOffersOnlyAPossibleRewind(t *testing.T) {
+	t.Parallel()
+	for version, want := range map[string]string{"7.2.4": "codis rewind", "6.2.14": "only a backup"} {
+		s := NewState()
+		s.Format, s.Slots[0].Group, s.Fleet.Servers = StateFormat, 1, []ManagedServer{{Group: 1, Phase: ServerMember}}
+		s.Groups[1] = Group{ID: 1, Servers: []Server{{Version: version}}}
+		if got := (FlushNote{}).describe(s); !strings.Contains(got, want) {
+			t.Errorf("Redis %s: got %s", version, got)
+		}
+	}
+}

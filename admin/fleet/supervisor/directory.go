@@ -44,7 +44,7 @@ func Former(path string) (group int, addr string) {
 // read returns the contents of a small file; empty if it cannot be read.
 func (d directory) read(name string) string {
 	data, _ := os.ReadFile(d.path(name))
-	return strings.TrimSpace(string(data))
+	return strings.TrimSpace(strings.Trim(string(data), "\x00")) // a power loss can leave zeros
 }
 
 // write replaces a file atomically.

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"codis/admin/internal/aof"
 	"codis/migrate/position"
@@ -26,6 +27,7 @@ func (s *Store) Inspect(m topology.ManagedServer, thorough bool) (position.Tail,
 		if f.restored {
 			tail.Damage = "its AOF was missing, and was restored from the journal"
 		}
+		s.checkWritten(m.ID, &tail)
 		return tail, f.trim(s)
 	}
 	c := newCopy(m.Group, m.Addr, "its files were damaged: "+bad.reason)
@@ -36,7 +38,7 @@ func (s *Store) Inspect(m topology.ManagedServer, thorough bool) (position.Tail,
 		}
 	}
 	s.cfg.Logger.Error("a server's files are damaged; it starts with the part before the damage", "server", m.Addr, "damage", bad.reason, "kept-copy", c.ID)
-	reached := f.reached()
+	reached, began := f.reached(), time.Now().UnixMilli()
 	if err := f.cut(bad); err != nil {
 		return tail, err
 	}
@@ -44,6 +46,13 @@ func (s *Store) Inspect(m topology.ManagedServer, thorough bool) (position.Tail,
 	s.replaceLocked(m.ID, nil) // or its files would be restored
 	s.mu.Unlock()
 	tail, _ = s.openFiles(m).check(false)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, e := range s.entries { // the segments of the damaged files, and of what remains of them
+		if e.Server == m.ID && (e.Until == 0 || e.Until >= began) {
+			e.loseLocked(tail)
+		}
+	}
 	tail.Damage, tail.Reached = bad.reason, reached
 	return tail, nil
 }

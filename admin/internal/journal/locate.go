@@ -38,7 +38,8 @@ func (s *Store) Locate(ctx context.Context, m Moment) (sources []Source) {
 	state, _ := s.cfg.State()
 	for _, chain := range s.copyChains() {
 		last := chain[len(chain)-1]
-		if !slices.Contains(m.Labels, last.Label) || !aof.IsSnapshot(last.Files[0]) || chain[0].start() > m.At {
+		if !slices.Contains(m.Labels, last.Label) || !aof.IsSnapshot(last.Files[0]) || chain[0].start() > m.At ||
+			slices.ContainsFunc(lost(chain), func(p [2]int64) bool { return p[0] < m.At && m.At < p[1] }) {
 			continue
 		}
 		paths, starts := commandFiles(chain)

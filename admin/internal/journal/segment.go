@@ -34,6 +34,8 @@ type Segment struct {
 	Bytes int64 `json:"bytes,omitempty"`
 	// Gap is the reason why the segment does not continue the server's previous one; empty if it does.
 	Gap string `json:"gap,omitempty"`
+	// Lost holds the start and end of each period whose writes are missing from the files, because those were damaged.
+	Lost [][2]int64 `json:"lost,omitempty"`
 	// Synced is the modification time of the server's receivedFile when the segment was created.
 	Synced int64 `json:"synced,omitempty"`
 	// Roles lists the changes of the server's role and of its group's slots, oldest first.
@@ -59,6 +61,7 @@ const (
 const (
 	gapFirst  = "the server's journal starts here"
 	gapSync   = "a full synchronization replaced the server's data"
+	gapLost   = "the server's files were damaged"
 	gapMissed = "files are missing: they were damaged, or replaced while the node was stopped"
 )
 
@@ -79,6 +82,9 @@ func (s *Store) follow(watch func(dir string)) {
 			delete(s.failures, id)
 			s.replaceLocked(id, nil)
 		}
+	}
+	for _, e := range s.live {
+		e.noteWrittenLocked(time.Now())
 	}
 }
 

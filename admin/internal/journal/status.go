@@ -78,12 +78,21 @@ func (s *Store) Survey(now time.Time) *Status {
 		if m, _ := state.Fleet.Server(last.Server); s.live[m.ID] == last && state.Groups[m.Group].Master == m.Addr {
 			r.Until = now.UnixMilli()
 		}
+		if !aof.IsSnapshot(first.Files[0]) { // Redis 6.2 records no times
+			continue
+		}
+		for _, p := range lost(chain) {
+			if before := r; p[0] > r.From {
+				before.Until = p[0]
+				st.Stretches = append(st.Stretches, before)
+			}
+			r.From, r.Gap = max(r.From, p[1]), gapLost
+		}
 		for _, e := range chain {
 			r.Bytes += e.Bytes
 		}
-		if aof.IsSnapshot(first.Files[0]) { // Redis 6.2 records no times
-			st.Stretches = append(st.Stretches, r)
-		}
+		r.Until = max(r.Until, r.From)
+		st.Stretches = append(st.Stretches, r)
 	}
 	return st
 }

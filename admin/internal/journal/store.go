@@ -71,7 +71,8 @@ type entry struct {
 	// Segment.Server is empty for a snapshot, and for a copy from an earlier version.
 	Segment
 	// copy is nil for ordinary history.
-	copy *Copy
+	copy     *Copy
+	progress progress
 }
 
 // Open returns a node's Store, and deletes the incomplete directories of an earlier process.

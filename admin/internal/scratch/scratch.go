@@ -4,6 +4,7 @@
 package scratch
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -11,6 +12,8 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"path/filepath"
+	"regexp"
 	"runtime"
 	"strconv"
 	"sync"
@@ -197,7 +200,7 @@ func (h *Host) run(ctx context.Context, j *job, r Request, find func() (Files, e
 	for reason := error(nil); ; {
 		select {
 		case err := <-exited:
-			return cmp.Or(reason, ctx.Err(), fmt.Errorf("the temporary server exited (%v): %s", err, logTail()))
+			return cmp.Or(reason, ctx.Err(), fmt.Errorf("the temporary server exited (%v): %s", err, h.exitReason(logTail)))
 		case <-time.After(checkInterval):
 		}
 		h.mu.Lock()
@@ -212,6 +215,18 @@ func (h *Host) run(ctx context.Context, j *job, r Request, find func() (Files, e
 			j.stop()
 		}
 	}
+}
+
+// loadFailure matches the line with which a server rejects its files. A crash report may follow it.
+var loadFailure = regexp.MustCompile(`(?m)# (Bad file format reading the append only file \S+|.*(?:RDB|AOF|append only file).*)`)
+
+// exitReason returns the cause that the server has logged.
+func (h *Host) exitReason(logTail func() string) string {
+	log, _ := os.ReadFile(filepath.Join(h.cfg.Dir, "redis.log"))
+	if m := loadFailure.FindSubmatch(log); m != nil {
+		return fmt.Sprintf("it cannot load the files, which may be damaged: %.200s", bytes.TrimRight(m[1], ": "))
+	}
+	return logTail()
 }
 
 // awaitLoaded publishes the server's address once it has loaded its files, and deletes those.

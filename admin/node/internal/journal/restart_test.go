@@ -4,13 +4,18 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 
 	"codis/admin"
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 )
 
 // restart is one power loss in a group with a replica.
@@ -177,4 +182,49 @@ func TestOnlyCopyIsNotServedEmpty(t *testing.T) {
 	if c.do("DBSIZE").Int != 0 || len(nodetest.KeptCopies(t, c.addr)) != 1 {
 		t.Errorf("got %+v", nodetest.KeptCopies(t, c.addr))
 	}
+}
+
+// TestLostWritesLeaveAGap damages the only copy of a group in ways that leave a loadable start of its AOF.
+func TestLostWritesLeaveAGap(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, 0)
+	for _, name := range []string{"emptied", "zeroed in the middle"} {
+		master := c.servers()[0]
+		c.do("SET", "early", name)
+		c.rewrite(master)
+		c.quiesce(master)
+		nodetest.FillKeys(t, c.addr, 1000)
+		then, path := c.moment(), master.files("incr")[0]
+		c.quiesce(master)
+		content := resptest.ReadFile(t, path)
+		resptest.WaitFor(t, "the node to see the writes", func() bool {
+			marks, _ := filepath.Glob(filepath.Join(c.Nodes[master.node].Dir, "journal", "*", "written"))
+			return slices.ContainsFunc(marks, func(mark string) bool {
+				size, _ := strconv.Atoi(strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(string(resptest.ReadFile(t, mark))), "2 ")))
+				return size >= len(content)
+			})
+		})
+		c.powerOff()
+		if copy(content[len(content)/3:], make([]byte, 4096)); name == "emptied" {
+			content = nil
+		}
+		nodetest.Must(t, os.WriteFile(path, content, 0o600))
+		nodetest.Must(t, os.WriteFile(filepath.Join(master.dir, "release"), make([]byte, 12), 0o600))
+		c.powerOn()
+		nodetest.AwaitWarning(t, c.addr, "data-rollback", "damage")
+		c.do("CODIS.GROUP", "ACK", "1")
+		nodetest.WantGet(t, c.addr, "early", name)
+		var nearest []string
+		resptest.WaitFor(t, "a refusal with a time", func() bool {
+			out, err := c.Exec("rewind --dry-run --to " + then)
+			if err == nil {
+				t.Fatalf("%s: %s", name, out)
+			}
+			nearest = regexp.MustCompile(`nearest time that it covers is (\S+Z)`).FindStringSubmatch(out)
+			return nearest != nil
+		})
+		c.rewind("--dry-run", "--to", nearest[1])
+	}
+	nodetest.WantText(t, c.Run("journal"), "files were damaged")
+	c.Refuses("rewind --from "+nodetest.KeptCopies(t, c.addr)[0].ID, "cannot load the files, which may be damaged")
 }

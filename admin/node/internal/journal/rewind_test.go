@@ -106,7 +106,8 @@ func TestRewindModes(t *testing.T) {
 	c.rewind("--to", nearest[1], "--dry-run")
 	c.Refuses("rewind --to 2100-01-01", "is in the future")
 	c.Refuses("rewind --to 1s --from x", "either --to")
-	c.Refuses("rewind --to 1s --match a --match b", "takes one value")
+	c.Refuses("rewind --to 1s --match a --match b", "only once")
+	c.Refuses("rewind --to 1s --db 99", "database 99")
 	c.Refuses("rewind --from /nowhere", "neither a directory")
 }
 

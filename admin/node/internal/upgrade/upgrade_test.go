@@ -293,6 +293,7 @@ func TestJournalStartsAfterUpgrade(t *testing.T) {
 	before := s.Settled()
 	upgrade(t, s.Nodes["n2"])
 	s.Refuses("rewind --to 0s --addr "+s.Nodes["n2"].Addr, "upgrade")
+	s.Run("rewind --dry-run --addr " + s.Nodes["n2"].Addr + " --from " + c.ID)
 	upgrade(t, s.Nodes["n1"])
 	waitNewestFormat(t, addr)
 	s.VerifyNotRestarted(before)
