@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"codis/admin"
 	"codis/admin/node/internal/nodetest"
@@ -118,12 +119,17 @@ func (c *cluster) quiesce(group ...server) {
 	for _, v := range group {
 		c.awaitAOF(v)
 	}
-	c.Direct(group[0].Addr, "PUBLISH", "tick", "")
-	offset := resp.ParseInfo(c.Direct(group[0].Addr, "INFO", "replication").Text()).Int("master_repl_offset")
+	began, offset := time.Now().UnixMilli(), int64(0)
+	if len(group) == 1 { // without a replica, only a write causes a heartbeat
+		c.Direct(group[0].Addr, fence.Marker("", 0)...)
+	} else {
+		c.Direct(group[0].Addr, "PUBLISH", "tick", "")
+		began, offset = 0, resp.ParseInfo(c.Direct(group[0].Addr, "INFO", "replication").Text()).Int("master_repl_offset")
+	}
 	for _, v := range group {
 		resptest.WaitFor(c.T, "a heartbeat", func() bool {
 			h := position.ParseHeartbeat(c.Direct(v.Addr, "GET", fence.HeartbeatKey).Text())
-			return h != nil && h.Offset >= offset
+			return h != nil && h.Offset >= offset && h.At >= began
 		})
 	}
 }

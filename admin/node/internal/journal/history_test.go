@@ -160,18 +160,21 @@ func TestRewindMatchesReplay(t *testing.T) {
 	s.PowerOff(lost)
 	s.Await("the failover", func(f admin.Fleet) bool { return nodetest.MasterNode(f, lost) == "" })
 	s.do("DBSIZE")
-	// From a failover until the old master is in sync again, only one machine has the group's writes.
+	// From a promotion until the old master is in sync again, only one machine has the group's writes.
 	var gaps []admin.JournalGap
 	for _, g := range s.journal().Groups {
 		gaps = append(gaps, g.Gaps...)
 	}
-	if len(gaps) > 1 {
-		t.Errorf("one failover has left the gaps %+v", gaps)
+	if slices.ContainsFunc(gaps, func(gap admin.JournalGap) bool { return !strings.Contains(gap.Reason, "full synchronization") }) {
+		t.Errorf("got the gaps %+v", gaps)
 	}
+	slices.SortFunc(gaps, func(a, b admin.JournalGap) int { return int(a.From - b.From) })
 	for range 2 {
 		at := start.Add(time.Duration(s.random.Int64N(int64(end.Sub(start)))))
-		if len(gaps) > 0 && at.UnixMilli() > gaps[0].From-2000 && at.UnixMilli() < gaps[0].Until {
-			at = time.UnixMilli(gaps[0].Until + 1)
+		for _, gap := range gaps {
+			if at.UnixMilli() > gap.From-2000 && at.UnixMilli() < gap.Until {
+				at = time.UnixMilli(gap.Until + 1)
+			}
 		}
 		s.rewindTo(at)
 	}
