@@ -49,6 +49,8 @@ type heartbeatWriter struct {
 	end  int64
 	// changes is the master's count of changes after the last heartbeat. The offset of a master without a backlog does not advance.
 	changes int64
+	// runID is the process that received the last heartbeat.
+	runID string
 	// settled is the last time that sampling all servers found nothing to write. input is the group's membership at that time.
 	settled time.Time
 	input   any
@@ -186,11 +188,13 @@ func (r *reconciler) writeOnce(ctx context.Context, m *heartbeatWriter, s *topol
 	if err != nil || replies[0].Int != 1 {
 		return false, err
 	}
-	if h.ReplID == m.last.ReplID && m.end > 0 && h.Offset-m.end > position.PingSize {
+	// Offsets cannot show the writes around the start of a new stream or AOF, and a save resets the count of changes.
+	advanced := h.ReplID == m.last.ReplID && m.end > 0 && h.Offset-m.end > position.PingSize
+	if advanced || recorded.RunID == m.runID && info.Int("rdb_changes_since_last_save") > m.changes {
 		r.update(func(st *groupState) { st.written = h })
 	}
 	m.last, m.end = h, resp.ParseInfo(replies[1].Text()).Int("master_repl_offset")
-	m.changes = resp.ParseInfo(replies[2].Text()).Int("rdb_changes_since_last_save")
+	m.changes, m.runID = resp.ParseInfo(replies[2].Text()).Int("rdb_changes_since_last_save"), recorded.RunID
 	if !sameFiles {
 		m.end = -1 // force another sample, because the first write to a new AOF adds a SELECT
 	}

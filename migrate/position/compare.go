@@ -194,8 +194,8 @@ func (c Copy) Lacks(h Heartbeat) bool {
 		return c.Offset+overhead < h.Offset
 	case own == nil:
 		return !c.end(&h).known && !c.hidesHeartbeat()
-	case own.ReplID != h.ReplID:
-		return own.Epoch < h.Epoch
+	case own.ReplID != h.ReplID: // within an epoch, a master starts a new stream when its first replica connects
+		return own.Epoch < h.Epoch || own.Epoch == h.Epoch && own.At < h.At && c.end(own).known && c.end(own).idle(own)
 	case c.Tail != nil && !c.Tail.Partial:
 		return c.end(own).estimate+overhead < h.Offset
 	}

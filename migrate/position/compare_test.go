@@ -126,3 +126,15 @@ func TestTailsOrderCopiesExactly(t *testing.T) {
 		}
 	}
 }
+
+// TestCopyFromBeforeTheFirstReplica checks a copy whose heartbeat has the master's earlier replication ID.
+func TestCopyFromBeforeTheFirstReplica(t *testing.T) {
+	own := &Heartbeat{Epoch: 7, ReplID: "first", At: 1000, AOFs: map[string]AOF{"m": {Size: 500, Base: 100}}}
+	written := Heartbeat{Epoch: 7, ReplID: "second", At: 2000, Offset: 9000}
+	for growth, want := range map[int64]bool{own.size(): true, 9000: false} {
+		c := Copy{Addr: "m", Heartbeat: own, AOF: &AOF{Size: 500 + growth, Base: 100}}
+		if got := c.Lacks(written); got != want {
+			t.Errorf("with %d bytes after its heartbeat: got %v, want %v", growth, got, want)
+		}
+	}
+}
