@@ -119,6 +119,12 @@ func (c *cluster) quiesce(group ...server) {
 	for _, v := range group {
 		c.awaitAOF(v)
 	}
+	c.awaitHeartbeat(group...)
+}
+
+// awaitHeartbeat waits until a master and its replicas have a new heartbeat.
+func (c *cluster) awaitHeartbeat(group ...server) {
+	c.T.Helper()
 	began, offset := time.Now().UnixMilli(), int64(0)
 	if len(group) == 1 { // without a replica, only a write causes a heartbeat
 		c.Direct(group[0].Addr, fence.Marker("", 0)...)

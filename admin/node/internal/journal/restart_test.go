@@ -61,7 +61,7 @@ var restarts = map[string]restart{
 	"cut during a rewrite": {keys: 1002, cut: func(c *cluster, master, replica server) {
 		c.Direct(master.Addr, "CONFIG", "SET", "rdb-key-save-delay", "100000")
 		c.Direct(master.Addr, "BGREWRITEAOF")
-		c.quiesce(replica)
+		c.awaitHeartbeat(master, replica)
 		replica.signal(c.T, syscall.SIGSTOP)
 		c.do("SET", "a", "v")
 		c.do("SET", "b", "v")

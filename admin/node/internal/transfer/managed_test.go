@@ -40,13 +40,16 @@ func fill(t *testing.T, c *resp.Client, n, size int) {
 // wantKeys checks the keys that fill wrote, and that the database has no more than extra others.
 func wantKeys(t *testing.T, c *resp.Client, n, extra int) {
 	t.Helper()
-	args := []string{"MGET"}
-	for i := range n {
-		args = append(args, fmt.Sprint("key:", i))
-	}
-	for i, value := range nodetest.MustDo(t, c, args...).Array {
-		if strings.TrimSpace(value.Text()) != args[i+1] {
-			t.Fatalf("%s is %.20q", args[i+1], value.Text())
+	const batch = 100 // a server counts a pending reply as used memory, so a large one would cause eviction
+	for first := 0; first < n; first += batch {
+		args := []string{"MGET"}
+		for i := first; i < min(first+batch, n); i++ {
+			args = append(args, fmt.Sprint("key:", i))
+		}
+		for i, value := range nodetest.MustDo(t, c, args...).Array {
+			if strings.TrimSpace(value.Text()) != args[i+1] {
+				t.Fatalf("%s is %.20q", args[i+1], value.Text())
+			}
 		}
 	}
 	if got := nodetest.MustDo(t, c, "DBSIZE").Int; got != int64(n+extra) {

@@ -66,7 +66,11 @@ func TestRestoreBackupOfRelease(t *testing.T) {
 		}
 		again := nodetest.StartProcessOf(t, r.binary(t), "n1")
 		again.WaitReady(t)
-		nodetest.WantExit(t, 1, "upgrade them", "restore", dir, "--groups", "1", "--addr", again.Addr)
+		refusal := "upgrade them"
+		if r.format >= format7.format {
+			refusal = "no node runs with --servers"
+		}
+		nodetest.WantExit(t, 1, refusal, "restore", dir, "--groups", "1", "--addr", again.Addr)
 		nodetest.WantExit(t, 0, "", "restore", dir, "--addr", again.Addr)
 		check(again.Addr, 2)
 	})
