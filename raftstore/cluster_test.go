@@ -371,7 +371,7 @@ func newLeased(tb testing.TB, size int, length time.Duration, change func(*Confi
 		cfg.seams.wrap = func(to string, conn net.Conn) net.Conn {
 			return cuttableConn{conn, func() bool { return c.links.up(id, to) }}
 		}
-		cfg.seams.now = c.now
+		cfg.Clock = c.now
 		if change != nil {
 			change(cfg)
 		}

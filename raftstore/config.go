@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
+	"codis/router/resp"
 	"codis/router/secure"
 )
 
@@ -55,6 +56,13 @@ type Config struct {
 	// Reported, if set, is signaled without blocking when the leader receives a report. It should have capacity one.
 	Reported chan struct{}
 
+	// Network is nil for the operating system's.
+	Network resp.Network
+	// Clock, if set, replaces Boottime.
+	Clock func() int64
+	// BeforeWrite, if set, is called in each write to the Raft log. It can delay the write, or fail it.
+	BeforeWrite func() error
+
 	// HeartbeatTimeout, ElectionTimeout and LeaseTimeout are Raft's timeouts: for a follower to start an election, for a candidate
 	// to retry, and for a leader without a quorum to step down. LeaseTimeout <= HeartbeatTimeout <= ElectionTimeout must hold.
 	HeartbeatTimeout, ElectionTimeout, LeaseTimeout time.Duration
@@ -86,8 +94,6 @@ type Config struct {
 
 // seams holds hooks that let tests observe and replace parts of a Store.
 type seams struct {
-	// now replaces Boottime.
-	now func() int64
 	// wrap, if set, wraps each peer connection. id is the peer's node ID.
 	wrap func(id string, c net.Conn) net.Conn
 	// beforeEntry is called before the leader writes the log entry for a round of lease renewals.

@@ -178,10 +178,10 @@ func (co *core) await(ctx context.Context, future raft.Future) error {
 	}
 }
 
-// now returns Boottime, unless a test has replaced the clock.
+// now returns Boottime, unless Config.Clock replaces it.
 func (co *core) now() int64 {
-	if co.cfg.seams.now != nil {
-		return co.cfg.seams.now()
+	if co.cfg.Clock != nil {
+		return co.cfg.Clock()
 	}
 	return Boottime()
 }

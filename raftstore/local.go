@@ -252,7 +252,7 @@ func (ln *localNode) newIdentity() *identity {
 
 func (ln *localNode) peerConfig() peer.Config {
 	return peer.Config{
-		Addr: ln.cfg.PeerAddr, Secret: []byte(ln.keys.current()[0]), TokenKey: ln.tokenKey, Superseded: func() {
+		Network: ln.cfg.Network, Addr: ln.cfg.PeerAddr, Secret: []byte(ln.keys.current()[0]), TokenKey: ln.tokenKey, Superseded: func() {
 			if ln.started.Load() { // the port opens before Raft, and the recovered cluster calls again
 				ln.supersede()
 			}

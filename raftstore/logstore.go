@@ -33,8 +33,7 @@ type logStore struct {
 	refused atomic.Int64
 	// appended is when the leader appended the last stored entry, in Unix milliseconds, or 0 if that is unknown.
 	appended atomic.Int64
-	// before, if set, is called in each write. Tests use it to make a write hang or
-	// fail.
+	// before is Config.BeforeWrite, or nil. Tests replace it.
 	before atomic.Pointer[func() error]
 	// fault is why the last write failed; nil if it succeeded.
 	fault atomic.Pointer[error]
@@ -67,6 +66,9 @@ func openLogs(cfg Config, name string, closing <-chan struct{}) (*logStore, erro
 	l := &logStore{
 		BoltStore: store, slowAfter: cfg.ElectionTimeout / 2, limit: cfg.DiskTimeout, rest: restAfterRefusal * cfg.ElectionTimeout,
 		closing: closing, log: cfg.Logger,
+	}
+	if cfg.BeforeWrite != nil {
+		l.before.Store(&cfg.BeforeWrite)
 	}
 	var last raft.Log
 	if index, err := store.LastIndex(); err == nil && store.GetLog(index, &last) == nil {

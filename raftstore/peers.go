@@ -47,7 +47,7 @@ var errNotSent = errors.New("not sent")
 // lookUp queries a client address for the node's cluster and peer address. The reply is only a hint, since the peer
 // handshake authenticates the node. So the TLS certificate is verified only if a password is sent.
 func (pc *peerClient) lookUp(ctx context.Context, addr string) (contact, error) {
-	ctx, cancel := context.WithTimeout(ctx, pc.cfg.PeerTimeout)
+	ctx, cancel := context.WithTimeout(resp.WithNetwork(ctx, pc.cfg.Network), pc.cfg.PeerTimeout)
 	defer cancel()
 	options := resp.ClientOptions{Addr: addr}
 	reply, err := queryClientPort(ctx, options, "CODIS.PEER")

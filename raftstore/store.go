@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
+	"codis/router/resp"
 )
 
 // Store is one node's replica of the cluster state. It wires together the parts that DESIGN.md describes.
@@ -41,7 +42,7 @@ type Store struct {
 
 func newStore(cfg Config) *Store {
 	co := &core{cfg: cfg, log: cfg.Logger.With("component", "raftstore"), raftLines: &repeats{last: map[string]time.Time{}}, failed: make(chan struct{})}
-	co.ctx, co.cancel = context.WithCancelCause(context.Background())
+	co.ctx, co.cancel = context.WithCancelCause(resp.WithNetwork(context.Background(), cfg.Network))
 	s := &Store{core: co, closed: make(chan struct{})}
 	s.keys = &keyring{core: co}
 	s.local = &localNode{core: co, keys: s.keys, runID: rand.Text()}

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"codis/router/resp"
 )
 
 // Ports holds a node's listeners until their servers take ownership. Reserve leaves Unix nil, for the caller to set. TLS, Cluster
@@ -95,12 +97,13 @@ const portTimeout = 70 * time.Second
 // tryListen listens on addr. It returns errEphemeral if the port is in use without a listener, which can happen because some
 // default ports are in the kernel's ephemeral range.
 func tryListen(ctx context.Context, addr string) (net.Listener, error) {
-	var lc net.ListenConfig
-	l, err := lc.Listen(ctx, "tcp", addr)
+	l, err := resp.NetworkOf(ctx).Listen(ctx, "tcp", addr)
 	if !errors.Is(err, syscall.EADDRINUSE) {
 		return l, err
 	}
-	if conn, dialErr := net.DialTimeout("tcp", addr, time.Second); dialErr == nil {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	if conn, dialErr := resp.NetworkOf(ctx).DialContext(ctx, "tcp", addr); dialErr == nil {
 		conn.Close()
 		return nil, err
 	}

@@ -42,11 +42,11 @@ func (n *Node) clients(ctx context.Context, f router.ClientFilter) api.Clients {
 
 // localClients encodes the reply to requestClients. It returns nil if the router is not running.
 func (n *Node) localClients(f router.ClientFilter) []byte {
-	r := n.serving.Load()
+	r := n.proxy()
 	if r == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), clientsTimeout)
+	ctx, cancel := context.WithTimeout(n.ctx, clientsTimeout)
 	defer cancel()
 	list, err := r.Clients(ctx, f)
 	if err != nil {

@@ -29,7 +29,7 @@ func (n *Node) checkExecutable(ctx context.Context, _ *config.Ports) error {
 	if _, err := os.Stat(supervisor.Root(n.Config.Dir)); err == nil || n.Config.Servers.Count == 0 {
 		return nil
 	}
-	if _, err := supervisor.FindBinary(ctx, n.Config.Servers.Executable); err != nil {
+	if _, err := n.platform.Launcher.Find(ctx, n.Config.Servers.Executable); err != nil {
 		return fmt.Errorf("--servers: %w", err)
 	}
 	return nil
@@ -42,7 +42,7 @@ func (n *Node) startFleet(context.Context, *config.Ports) error {
 	cfg := supervisor.Config{
 		Node: n.store.ID(), Dir: n.Config.Dir, Executable: n.Config.Servers.Executable, Bind: bind, Host: host,
 		Capacity: n.Config.Servers.Count, Port: n.Config.Servers.Port, TLS: n.Config.TLS.Files,
-		State:   n.leasedState,
+		State: n.leasedState, Launcher: n.platform.Launcher,
 		Inspect: n.journal.Load().Inspect, Preserve: n.journal.Load().Preserve,
 		MayStop: fleet.MayStop, Changed: n.store.RenewNow, Logger: n.log,
 	}
@@ -52,7 +52,7 @@ func (n *Node) startFleet(context.Context, *config.Ports) error {
 	}
 	n.supervisor.Store(servers)
 	n.fleet = fleet.New(fleet.Config{Store: n.store, Reports: n.serverReports, Survey: n.survey, Health: n.health, Held: n.held, Probe: n.prober.Look, Logger: n.log})
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(n.ctx)
 	changed, unsubscribe := n.store.Subscribe()
 	var running sync.WaitGroup
 	running.Go(func() { servers.Run(ctx, changed) })
@@ -121,7 +121,7 @@ func (n *Node) survey(ctx context.Context) map[string]supervisor.Report {
 }
 
 func (n *Node) freshServerReport() []byte {
-	n.supervisor.Load().Refresh(context.Background()) // Refresh applies its own timeout
+	n.supervisor.Load().Refresh(n.ctx) // Refresh applies its own timeout
 	text, _ := json.Marshal(n.serverReport())
 	return text
 }

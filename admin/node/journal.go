@@ -66,13 +66,13 @@ type keptReply struct {
 
 // startJournal opens and maintains this node's journal and kept copies.
 func (n *Node) startJournal(context.Context, *config.Ports) error {
-	store, err := journal.Open(journal.Config{Node: n.store.ID(), Dir: n.Config.Dir, State: n.leasedState, Logger: n.log})
+	store, err := journal.Open(journal.Config{Node: n.store.ID(), Dir: n.Config.Dir, State: n.leasedState, Poll: n.platform.PollFiles, Logger: n.log})
 	if err != nil {
 		return err
 	}
 	n.journal.Store(store)
 	n.metrics.MustRegister(store.Collector())
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(n.ctx)
 	var running sync.WaitGroup
 	running.Go(func() { store.Run(ctx) })
 	n.onStop("the journal", func(context.Context) error {
@@ -90,7 +90,7 @@ func (n *Node) leasedState() (*topology.State, bool) {
 }
 
 func (n *Node) serveKept(r keptRequest) (reply keptReply) {
-	ctx, cancel := context.WithTimeout(context.Background(), r.timeout())
+	ctx, cancel := context.WithTimeout(n.ctx, r.timeout())
 	defer cancel()
 	store := n.journal.Load()
 	var err error

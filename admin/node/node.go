@@ -38,6 +38,7 @@ import (
 	"codis/raftstore/topology"
 	"codis/router"
 	"codis/router/command"
+	"codis/router/resp"
 	"codis/router/secure"
 )
 
@@ -54,10 +55,12 @@ type Node struct {
 	// Config is the effective configuration, including the addresses that were actually bound.
 	Config config.Config
 
+	platform   Platform
+	ctx        context.Context // the parent of background work; it carries the network and is never canceled
 	log        *slog.Logger
 	metrics    *prometheus.Registry
 	store      *raftstore.Store
-	router     *router.Router
+	router     Proxy
 	prober     *probe.Prober
 	masters    masterDates
 	received   reportCache
@@ -68,7 +71,7 @@ type Node struct {
 	fleet      *fleet.Controller
 	rotator    *rotation.Rotator
 	configured atomic.Pointer[config.Config] // as of the last reload
-	serving    atomic.Pointer[router.Router] // set once the router is running
+	serving    atomic.Bool                   // set once the router is running
 	// certificate is nil if no TLS certificate is configured.
 	certificate *secure.Certificate
 	badTLS      atomic.Pointer[error] // the last error of checkTLS
@@ -96,7 +99,13 @@ func (n *Node) onStop(name string, do func(context.Context) error) {
 
 // Start starts a node. It returns once the node accepts clients, which may be before it has joined its cluster. If Start succeeds,
 // the caller must call Close.
-func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node, err error) {
+func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (*Node, error) {
+	return system.Start(ctx, cfg, log)
+}
+
+// Start is like the function Start, on this platform.
+func (on Platform) Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node, err error) {
+	ctx = resp.WithNetwork(ctx, on.Network)
 	cfg, err = cfg.Complete()
 	if err != nil {
 		return nil, err
@@ -117,7 +126,7 @@ func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (node *Node
 			return nil, err
 		}
 	}
-	n := &Node{Config: cfg, log: log, metrics: prometheus.NewRegistry(), certificate: certificate, reported: make(chan struct{}, 1)}
+	n := &Node{Config: cfg, platform: on, ctx: context.WithoutCancel(ctx), log: log, metrics: prometheus.NewRegistry(), certificate: certificate, reported: make(chan struct{}, 1)}
 	n.configured.Store(&cfg)
 	defer func() {
 		if err != nil {
@@ -156,7 +165,7 @@ func (n *Node) Close(ctx context.Context) error {
 // Ready reports whether clients should use this node, and the reason if not. A node that cannot write its Raft log becomes unready
 // immediately, so that clients leave before its lease expires.
 func (n *Node) Ready() (bool, string) {
-	r := n.serving.Load()
+	r := n.proxy()
 	if r == nil {
 		return false, "the node is starting"
 	}
@@ -194,6 +203,7 @@ func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 	c.HasServers = supervisor.HasServers(n.Config.Dir)
 	c.BootstrapExpect, c.Protection = n.Config.BootstrapExpect, n.protection(n.Config)
 	c.Logger, c.Report, c.Reported = n.log, n.report, n.reported
+	c.Network, c.Clock, c.BeforeWrite = n.platform.Network, n.platform.Clock, n.platform.BeforeWrite
 	p.Peer.Close() // raftstore binds this address next
 	store, err := raftstore.Open(ctx, c)
 	if err != nil {
@@ -208,7 +218,7 @@ func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 func (n *Node) startProber(context.Context, *config.Ports) error {
 	c := probe.DefaultConfig()
 	c.Name = "codis:" + n.store.ID() + ":probe"
-	c.Logger, c.Acknowledged = n.log, n.Acknowledged
+	c.Network, c.Logger, c.Acknowledged = n.platform.Network, n.log, n.Acknowledged
 	prober, err := probe.New(c)
 	if err != nil {
 		return err
@@ -249,7 +259,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 		return failover.Assess(ctx, n.store.State(), group, step, n.prober.Snapshot())
 	}
 	a.Commands = func(ctx context.Context) *command.Catalog {
-		if r := n.serving.Load(); r != nil {
+		if r := n.proxy(); r != nil {
 			return r.Commands(ctx)
 		}
 		return nil
@@ -270,7 +280,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 		NodeID: n.store.ID(), Addr: n.Config.Addr, Unix: n.Config.Unix, Host: host, Zone: n.Config.Zone,
 		Password: n.Config.Password, AdminPassword: n.Config.AdminPassword, Version: n.Config.Version, Loops: n.Config.Loops, Logger: n.log, Listener: p.Client, UnixListener: p.Unix,
 		ClusterListener: p.Cluster, SentinelListener: p.Sentinel,
-		Clock: raftstore.Boottime, LeaseUntil: n.store.LeaseUntil, Acked: ops.Acked,
+		Clock: n.platform.Clock, LeaseUntil: n.store.LeaseUntil, Acked: ops.Acked,
 		AskNodes: n.store.AskNodes, PollNodes: n.store.PollNodes, State: n.store.State, Propose: n.store.Propose,
 		TLSListener: p.TLS, OnlyTLS: n.Config.OnlyTLS(),
 	}
@@ -280,7 +290,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	if err := n.startTraces(ctx, &c); err != nil {
 		return err
 	}
-	r, err := router.New(c, ops)
+	r, err := n.platform.NewProxy(c, ops)
 	if err != nil {
 		return err
 	}
@@ -306,13 +316,13 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 		}
 		return nil
 	})
-	n.serving.Store(r)
+	n.serving.Store(true)
 	return nil
 }
 
 // startWatcher forwards topology changes to the router and the prober, and probe results to the router.
 func (n *Node) startWatcher() {
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(n.ctx)
 	done := make(chan struct{})
 	// Subscribe to both before the first read, so that no change is missed.
 	changed, unsubscribeState := n.store.Subscribe()
@@ -467,7 +477,7 @@ func (n *Node) startAPI(ops *admin.Ops) error {
 		Ops: ops, NodeID: n.store.ID(), Version: n.Config.Version, Password: password, Logger: n.log, Servers: n.serverStats,
 		Clients: n.clients, State: n.store.State,
 		UsersConfirmed: func() bool {
-			r := n.serving.Load()
+			r := n.proxy()
 			return r != nil && r.UsersConfirmed()
 		},
 	})

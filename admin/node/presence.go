@@ -17,7 +17,7 @@ func (n *Node) startPresence() {
 	if n.Config.ClusterAddr == "" && n.Config.SentinelAddr == "" {
 		return
 	}
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(n.ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

@@ -90,7 +90,7 @@ func (n *Node) report() []byte {
 
 // accounts returns this node's counts of the writes that replaced masters acknowledged.
 func (n *Node) accounts() *failover.Accounts {
-	r := n.serving.Load()
+	r := n.proxy()
 	if r == nil {
 		return nil
 	}
@@ -111,7 +111,7 @@ func (n *Node) accountsOfAll() map[string]failover.Accounts {
 
 // Acknowledged returns how many writes the server at addr has acknowledged to this node.
 func (n *Node) Acknowledged(addr string) uint64 {
-	if r := n.serving.Load(); r != nil {
+	if r := n.proxy(); r != nil {
 		return r.Acknowledged(addr)
 	}
 	return 0
@@ -120,7 +120,7 @@ func (n *Node) Acknowledged(addr string) uint64 {
 // Stats returns this node's statistics. Only Ready is set until the router is running.
 func (n *Node) Stats() admin.Figures {
 	ready, _ := n.Ready()
-	r := n.serving.Load()
+	r := n.proxy()
 	if r == nil {
 		return admin.Figures{Ready: &ready}
 	}
@@ -148,21 +148,21 @@ func (n *Node) Stats() admin.Figures {
 
 // usage returns command usage statistics, which are empty until the router is running.
 func (n *Node) usage(ctx context.Context) router.Usage {
-	if r := n.serving.Load(); r != nil {
+	if r := n.proxy(); r != nil {
 		return r.Usage(ctx)
 	}
 	return router.Usage{}
 }
 
 func (n *Node) affinities(ctx context.Context) affinity.Record {
-	if r := n.serving.Load(); r != nil {
+	if r := n.proxy(); r != nil {
 		return r.Affinities(ctx)
 	}
 	return nil
 }
 
 func (n *Node) forgetAffinities(ctx context.Context) {
-	if r := n.serving.Load(); r != nil {
+	if r := n.proxy(); r != nil {
 		r.ForgetAffinities(ctx)
 	}
 }
@@ -249,7 +249,7 @@ func (n *Node) startFailover(context.Context, *config.Ports) error {
 		work.Wait()
 	})
 	// Report a down server to the leader immediately instead of at the next lease renewal.
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(n.ctx)
 	var watch sync.WaitGroup
 	watch.Go(func() { n.prober.WatchDown(ctx, n.probeTimeouts, n.store.RenewNow) })
 	n.onStop("the server monitor", func(context.Context) error {
@@ -265,7 +265,7 @@ func (n *Node) probeTimeouts() probe.Patience { return probe.PatienceOf(n.store.
 // unreachableServers returns the servers that have not replied to this node for half of down-after. The leader uses this list to
 // recognize a voter that has lost contact with most masters, and ignores that voter's votes.
 func (n *Node) unreachableServers() []probe.Down {
-	if n.serving.Load() == nil {
+	if n.proxy() == nil {
 		return nil // the prober may not exist yet
 	}
 	return probe.Silent(n.prober.Snapshot(), time.Now(), n.probeTimeouts().Down/2)

@@ -58,7 +58,7 @@ func (n *Node) secretRetired() bool {
 // outdatedOptions returns the names of this node's options that hold a retired or old secret.
 func (n *Node) outdatedOptions() (names []string) {
 	cfg := n.configured.Load()
-	if n.serving.Load() == nil {
+	if n.proxy() == nil {
 		return nil // the store may not be open yet
 	}
 	if n.secretRetired() {
@@ -100,11 +100,11 @@ func (n *Node) secretsOfAll(ctx context.Context) (all []admin.NodeSecrets) {
 
 // localSecrets encodes the reply to requestSecrets. It returns nil if the router is not running.
 func (n *Node) localSecrets() []byte {
-	r, cfg := n.serving.Load(), n.configured.Load()
+	r, cfg := n.proxy(), n.configured.Load()
 	if r == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), secretsTimeout)
+	ctx, cancel := context.WithTimeout(n.ctx, secretsTimeout)
 	defer cancel()
 	client, operator, err := r.OldPasswordUsage(ctx)
 	if err != nil {

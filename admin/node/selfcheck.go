@@ -29,7 +29,7 @@ func repeat(ctx context.Context, check func()) {
 // startTLSCheck periodically validates the backend TLS files. Established connections survive broken files, so the problem would
 // otherwise go unnoticed until the next restart.
 func (n *Node) startTLSCheck(context.Context, *config.Ports) error {
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(n.ctx)
 	var watch sync.WaitGroup
 	watch.Go(func() { repeat(ctx, n.checkTLS) })
 	n.onStop("the TLS file check", func(context.Context) error {
@@ -72,7 +72,7 @@ func (n *Node) tlsErrors() map[string]string {
 
 // lastReply returns the time since any server last served a probe from this node, or nil if no server is reachable.
 func (n *Node) lastReply() (age *time.Duration) {
-	if n.serving.Load() == nil {
+	if n.proxy() == nil {
 		return nil // the prober may not exist yet
 	}
 	for _, h := range n.prober.Snapshot() {

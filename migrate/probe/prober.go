@@ -15,6 +15,7 @@ import (
 
 	"codis/internal/period"
 	"codis/migrate/redis"
+	"codis/router/resp"
 )
 
 // lagMaxIntervals is the maximum number of probe intervals between the observations of a replica and its master for which a lag is
@@ -67,7 +68,7 @@ func New(cfg Config) (*Prober, error) {
 	}
 	p.interval.Store(int64(cfg.Interval))
 	p.timeout.Store(int64(cfg.Timeout))
-	p.ctx, p.stop = context.WithCancel(context.Background())
+	p.ctx, p.stop = context.WithCancel(resp.WithNetwork(context.Background(), cfg.Network))
 	p.snapshot.Store(&map[string]Health{})
 	p.wg.Go(p.publish)
 	return p, nil
@@ -293,6 +294,8 @@ type Config struct {
 	// Acknowledged returns the number of writes that a server has acknowledged to this node. It may be nil. It is called
 	// concurrently and must not block.
 	Acknowledged func(addr string) uint64
+	// Network is nil for the operating system's.
+	Network resp.Network
 	// Logger receives a line for each state change of a server. It may be nil.
 	Logger *slog.Logger
 }

@@ -173,7 +173,7 @@ func open(ctx context.Context, c *resp.Client, o resp.ClientOptions, from source
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", o.Addr, err), conn.Close())
 	}
-	life, stop := context.WithCancel(context.Background())
+	life, stop := context.WithCancel(context.WithoutCancel(ctx))
 	f := &Follower{conn: conn, stop: stop, offset: at.offset, moved: make(chan struct{})}
 	p := newParser(h.Written)
 	p.offset, p.db, p.flushed = at.offset, from.database, h.Flushed

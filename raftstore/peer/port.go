@@ -14,6 +14,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"codis/router/resp"
 )
 
 // Kind identifies the protocol spoken on a connection.
@@ -46,6 +48,8 @@ type Config struct {
 	TokenKey func(name string) []byte
 	// Superseded, if set, is called when a node of a cluster that was recovered from this one connects. It must not block.
 	Superseded func()
+	// Network is nil for the operating system's.
+	Network resp.Network
 	// Self is this node.
 	Self Identity
 	// HandshakeTimeout limits the handshake, excluding the dial.
@@ -53,6 +57,10 @@ type Config struct {
 	// MaxPending is the maximum number of unauthenticated connections. At the limit, each new connection evicts an existing one.
 	MaxPending int
 	Logger     *slog.Logger
+}
+
+func (c Config) network() resp.Network {
+	return resp.NetworkOf(resp.WithNetwork(context.Background(), c.Network))
 }
 
 // Port is a node's peer port. It runs one goroutine to accept connections and one per handshake in progress, and Close waits for
@@ -84,7 +92,7 @@ func Listen(cfg Config) (*Port, error) {
 	if err != nil {
 		return nil, err
 	}
-	ln, err := net.Listen("tcp", cfg.Addr)
+	ln, err := cfg.network().Listen(context.Background(), "tcp", cfg.Addr)
 	if err != nil {
 		return nil, fmt.Errorf("listen for peers on %s: %w", cfg.Addr, err)
 	}
@@ -258,7 +266,7 @@ func (p *Port) dial(ctx context.Context, addr string, to Identity, kind Kind) (*
 }
 
 func (p *Port) dialWith(ctx context.Context, secret []byte, addr string, to Identity, kind Kind) (net.Conn, error) {
-	raw, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+	raw, err := p.cfg.network().DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, fmt.Errorf("dial peer %s: %w", to.ID, err)
 	}

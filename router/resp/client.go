@@ -26,6 +26,7 @@ var (
 // use. Errors name the server's address and the command, but never an argument, which could be a password.
 type Client struct {
 	options ClientOptions
+	network Network
 	addr    string
 	timeout time.Duration
 	conn    net.Conn
@@ -101,7 +102,7 @@ const undoTimeout = time.Second
 func (c *Client) Undo(ctx context.Context, cmds ...[]string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
-	fresh, err := Dial(ctx, c.options)
+	fresh, err := Dial(WithNetwork(ctx, c.network), c.options)
 	if err != nil {
 		return err
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"strconv"
 	"strings"
 	"time"
@@ -61,7 +60,7 @@ func Dial(ctx context.Context, o ClientOptions) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.options = o
+	c.options, c.network = o, NetworkOf(ctx)
 	if err := c.setUp(ctx, o); err != nil {
 		c.Close()
 		return nil, err
@@ -74,8 +73,9 @@ func (o ClientOptions) connect(ctx context.Context) (*Client, error) {
 	if path, ok := strings.CutPrefix(addr, "unix:"); ok {
 		network, addr = "unix", path
 	}
-	d := net.Dialer{Timeout: o.DialTimeout}
-	conn, err := d.DialContext(ctx, network, addr)
+	dialing, stop := context.WithTimeout(ctx, o.DialTimeout)
+	defer stop()
+	conn, err := NetworkOf(ctx).DialContext(dialing, network, addr)
 	if err != nil {
 		return nil, &DialError{Addr: o.Addr, Err: simplifyError(ctx, err)}
 	}

@@ -92,7 +92,7 @@ func (v *Supervisor) scan(ctx context.Context, sizes map[string]growth, now time
 	var occupied []string
 	for _, id := range leftovers {
 		dir := directory(filepath.Join(v.root, id))
-		if _, running := dir.process(); running {
+		if _, running := v.cfg.launcher().Process(string(dir)); running {
 			occupied = append(occupied, dir.address())
 		}
 	}

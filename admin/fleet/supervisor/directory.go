@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -80,9 +79,9 @@ func (d directory) locked() bool {
 // errNotNow is returned when a start coincides with Stop, or with another check of the lock.
 var errNotNow = errors.New("the directory is busy")
 
-// start launches a server in its own session, so that signals to the node do not reach it. The channel gets its exit status. The
-// prepare callback returns the config file, and runs while no other process can use the directory.
-func (d directory) start(executable string, prepare func() (string, error)) (<-chan string, error) {
+// start launches a server. The channel gets its exit status. The prepare callback returns the config file, and runs while no other
+// process can use the directory.
+func (d directory) start(with Launcher, executable string, prepare func() (string, error)) (<-chan string, error) {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return nil, err
 	}
@@ -109,23 +108,7 @@ func (d directory) start(executable string, prepare func() (string, error)) (<-c
 	if err := d.write(confFile, conf); err != nil {
 		return nil, err
 	}
-	log, err := os.OpenFile(d.path(logFile), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	defer log.Close()
-	cmd := exec.Command(executable, d.path(confFile))
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = string(d), environment(), log, log
-	cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{lock}, &syscall.SysProcAttr{Setsid: true}
-	if err := cmd.Start(); err != nil {
-		return nil, err
-	}
-	exit := make(chan string, 1)
-	go func() { // exits with the server, which may outlive the node
-		_ = cmd.Wait()
-		exit <- cmd.ProcessState.String()
-	}()
-	return exit, nil
+	return with.Start(executable, string(d), lock)
 }
 
 // rotateLog keeps one previous log. Redis reopens its log for every line.

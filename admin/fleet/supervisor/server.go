@@ -56,7 +56,7 @@ type server struct {
 func (v *server) check(ctx context.Context) (busy bool) {
 	s, current := v.cfg.State()
 	m, listed := s.Fleet.Server(v.id)
-	pid, running := v.dir.process()
+	pid, running := v.cfg.launcher().Process(string(v.dir))
 	if v.running && !running {
 		v.exited(m)
 	}
@@ -136,7 +136,7 @@ func (v *server) exited(m topology.ManagedServer) {
 
 // prepare returns the executable and config file with which to start the server, or an error if the start would fail.
 func (v *server) prepare(ctx context.Context, s *topology.State, m topology.ManagedServer) (Binary, string, error) {
-	binary, err := FindBinary(ctx, v.cfg.Executable)
+	binary, err := v.cfg.launcher().Find(ctx, v.cfg.Executable)
 	if err != nil {
 		return binary, "", err
 	}
@@ -182,7 +182,7 @@ func (v *server) start(ctx context.Context, s *topology.State, m topology.Manage
 	if err != nil {
 		return err
 	}
-	if v.exit, err = v.dir.start(binary.Path, func() (string, error) { return v.inspect(s, m, conf) }); err != nil {
+	if v.exit, err = v.dir.start(v.cfg.launcher(), binary.Path, func() (string, error) { return v.inspect(s, m, conf) }); err != nil {
 		return err
 	}
 	v.running, v.applied, v.passwords = true, committedConfig(s), passwordStamp(s)
@@ -202,7 +202,7 @@ func (v *server) restart(ctx context.Context, s *topology.State, m topology.Mana
 		return nil
 	}
 	v.stopping = true
-	_, err := v.dir.terminate()
+	_, err := v.cfg.launcher().Terminate(string(v.dir))
 	return err
 }
 
@@ -215,12 +215,12 @@ func (v *server) readdress(ctx context.Context, s *topology.State, m topology.Ma
 		v.log.Info("restarting a managed server at its new address", "former-server", v.addr)
 	}
 	v.stopping = true
-	_, err := v.dir.terminate()
+	_, err := v.cfg.launcher().Terminate(string(v.dir))
 	return err
 }
 
 func (v *server) remove(m topology.ManagedServer) error {
-	if exited, err := v.dir.terminate(); !exited {
+	if exited, err := v.cfg.launcher().Terminate(string(v.dir)); !exited {
 		return err
 	}
 	if v.cfg.Preserve != nil {

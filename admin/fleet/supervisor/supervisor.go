@@ -47,6 +47,8 @@ type Config struct {
 	// Capacity is how many servers the node may run, on ports from Port upward.
 	Capacity, Port int
 	TLS            secure.Files
+	// Launcher defaults to System.
+	Launcher Launcher
 	// State returns the node's topology, and whether a lease shows that it is current.
 	State func() (s *topology.State, current bool)
 	// MayStop returns an error if a replica must not be taken down now.
@@ -153,7 +155,7 @@ func (v *Supervisor) Refresh(ctx context.Context) {
 	if v.cfg.Capacity == 0 && !slices.ContainsFunc(s.Fleet.Servers, v.owns) {
 		return
 	}
-	binary, err := FindBinary(ctx, v.cfg.Executable)
+	binary, err := v.cfg.launcher().Find(ctx, v.cfg.Executable)
 	if err == nil {
 		_, err = v.cfg.useTLS(s)
 	}

@@ -39,7 +39,9 @@ type Config struct {
 	// Node and Dir are the node's ID and data directory.
 	Node, Dir string
 	// State returns the node's topology, and whether a lease shows that it is current.
-	State  func() (s *topology.State, current bool)
+	State func() (s *topology.State, current bool)
+	// Poll finds new files without the operating system's notifications.
+	Poll   bool
 	Logger *slog.Logger
 }
 
@@ -128,7 +130,10 @@ func (s *Store) Run(ctx context.Context) {
 			s.Prune(time.Now())
 		}
 	})
-	w := newWatcher()
+	w := new(watcher)
+	if !s.cfg.Poll {
+		w = newWatcher()
+	}
 	for more := true; more; more = wait(ctx, w.changed) {
 		s.follow(w.add)
 	}
