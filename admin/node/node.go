@@ -432,10 +432,6 @@ func healthForRouter(s *topology.State, seen map[string]probe.Health) map[string
 // last, so that startup and shutdown can be monitored.
 func (n *Node) startHTTP(_ context.Context, p *config.Ports) error {
 	n.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	page, err := web.New()
-	if err != nil {
-		return err
-	}
 	ln := p.HTTP
 	if n.Config.TLS.HTTP {
 		cfg := n.certificate.Config(secure.ClientsUnasked)
@@ -448,11 +444,22 @@ func (n *Node) startHTTP(_ context.Context, p *config.Ports) error {
 		}, func() float64 { return float64(n.certificate.Expires().Unix()) }))
 	}
 	server := admin.StartHTTP(ln, admin.NewHTTP(admin.HTTPConfig{
-		Gatherer: n.metrics, Ready: n.Ready, OKToStop: n.okToStop, Health: n.clusterHealth, API: &n.api, Page: page, Pprof: n.Config.Pprof,
+		Gatherer: n.metrics, Ready: n.Ready, OKToStop: n.okToStop, Health: n.clusterHealth, API: &n.api, Page: http.HandlerFunc(serveDashboard), Pprof: n.Config.Pprof,
 	}), n.log)
 	p.HTTP = nil // the server now owns the listener
 	n.onStop("the HTTP listener", server.Close)
 	return nil
+}
+
+// dashboardPage is built on first use, because rendering and compressing the manual would delay every start by 0.2 s.
+var dashboardPage = sync.OnceValues(web.New)
+
+func serveDashboard(w http.ResponseWriter, r *http.Request) {
+	if page, err := dashboardPage(); err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+	} else {
+		page.ServeHTTP(w, r)
+	}
 }
 
 // clusterHealth returns the cluster's health status, or "down" while the node is starting.
