@@ -398,7 +398,7 @@ func TestMasterThatServesAfterATakeoverIsNotAbandonedLater(t *testing.T) {
 	c.masters[0].Kill()
 	c.standby[0].Restart(t)
 	nodetest.WaitText(t, west, "CODIS.SITES", "the master of group 1 is still at site east") // the outdated replica is up
-	nodetest.AwaitWarning(t, west, "failover-blocked", c.masters[0].Addr)
+	nodetest.WaitText(t, west, "CODIS.HISTORY", "if it is permanently lost, run CODIS.GROUP PROMOTE 1 "+c.standby[0].Addr)
 	c.masters[0].Restart(t)
 	awaitSite(t, west, "west", "to have both masters", func(s admin.Site) bool { return s.Masters == 2 })
 	wantFilled(t, west, 200)
