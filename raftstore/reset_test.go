@@ -168,14 +168,14 @@ func TestResetCanBeUndone(t *testing.T) {
 func TestRootLeavesFilesToTheOwner(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root")
+		resptest.Unprivileged(t, "needs root")
 	}
 	const owner = 12345
 	nodes := newCluster(t, 2)
 	for _, n := range nodes {
 		n.kill()
 		if out, err := exec.Command("chown", "-R", "12345:12345", n.cfg.Dir).CombinedOutput(); err != nil {
-			t.Skipf("cannot change owners: %s", out)
+			resptest.Unprivileged(t, "cannot change owners: %s", out)
 		}
 	}
 	nodes[0].overwrite(raftFile)

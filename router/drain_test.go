@@ -301,7 +301,7 @@ func descriptors(tb testing.TB) int {
 	tb.Helper()
 	entries, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
-		tb.Skipf("the descriptors of the process can't be counted here: %v", err)
+		resptest.Unavailable(tb, "the descriptors of the process can't be counted here: %v", err)
 	}
 	return len(entries)
 }

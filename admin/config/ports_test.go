@@ -43,7 +43,7 @@ func occupyPort(t *testing.T) (addr string, end func()) {
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 77, 1)}}
 	c, err := dialer.Dial("tcp", ln.Addr().String())
 	if err != nil {
-		t.Skip("only Linux has all of 127.0.0.0/8: ", err)
+		resptest.Unavailable(t, "only Linux has all of 127.0.0.0/8: %v", err)
 	}
 	end = func() {
 		_ = c.(*net.TCPConn).SetLinger(0) // avoid TIME_WAIT

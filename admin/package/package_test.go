@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"codis/admin/config"
+	"codis/router/resp/resptest"
 )
 
 func read(t *testing.T, path string) string {
@@ -25,7 +26,7 @@ func read(t *testing.T, path string) string {
 func TestUnit(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("systemd-analyze"); err != nil {
-		t.Skip("there is no systemd here")
+		resptest.Unavailable(t, "there is no systemd here")
 	}
 	self, err := os.Executable()
 	if err != nil {

@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"codis/router/resp/resptest"
 )
 
 func (f *fixture) stop() {
@@ -79,7 +81,7 @@ func TestInvisibleServerFailsTheStop(t *testing.T) {
 func TestServerInAnotherPIDNamespace(t *testing.T) {
 	const unshare = "unshare --user --map-root-user --pid --fork"
 	if out, err := exec.Command("sh", "-c", unshare+" true").CombinedOutput(); err != nil {
-		t.Skipf("cannot create a PID namespace: %v: %s", err, out)
+		resptest.Unprivileged(t, "cannot create a PID namespace: %v: %s", err, out)
 	}
 	f := newFixture(t)
 	binary, err := FindBinary(t.Context(), "")

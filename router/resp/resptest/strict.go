@@ -14,3 +14,13 @@ func Unavailable(tb testing.TB, format string, args ...any) {
 	}
 	tb.Skipf(format, args...)
 }
+
+// Unprivileged is Unavailable for a test that needs root or namespaces. CI announces it if the machine grants neither, and sets
+// CODIS_TEST_UNPRIVILEGED.
+func Unprivileged(tb testing.TB, format string, args ...any) {
+	tb.Helper()
+	if os.Getenv("CODIS_TEST_UNPRIVILEGED") != "" {
+		tb.Skipf(format, args...)
+	}
+	Unavailable(tb, format, args...)
+}

@@ -20,7 +20,7 @@ func onTerminal(t *testing.T, columns uint16, env []string, args ...string) stri
 	t.Helper()
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
-		t.Skipf("no terminal can be made here: %v", err)
+		resptest.Unavailable(t, "no terminal can be made here: %v", err)
 	}
 	defer master.Close()
 	fd := int(master.Fd())

@@ -96,7 +96,7 @@ func TestCompletionInShells(t *testing.T) {
 		t.Run(shell, func(t *testing.T) {
 			at, err := exec.LookPath(shell)
 			if err != nil {
-				t.Skipf("%s is not here", shell)
+				resptest.Unavailable(t, "%s is not here", shell)
 			}
 			args := []string{"-c", script + "\nask 'codis group at'\nask 'codis job 4 re'\nask 'codis nodes --js'\n"}
 			if shell == "bash" {

@@ -107,7 +107,7 @@ func TestDemoWithTwoSites(t *testing.T) {
 
 func TestDemo(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
-		t.Skip("no /proc to find the children in")
+		resptest.Unavailable(t, "no /proc to find the children in")
 	}
 	dir, base := t.TempDir(), freeBase(t)
 	busy, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+1))

@@ -191,7 +191,7 @@ func TestTenThousandConnections(t *testing.T) {
 	const connections = 10_000
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil || limit.Max < connections+1000 {
-		t.Skipf("only %d open files are allowed (%v)", limit.Max, err)
+		resptest.Unavailable(t, "only %d open files are allowed (%v)", limit.Max, err)
 	}
 	// Run the node as a separate process, because holding both ends would need twice as many descriptors.
 	server := resptest.StartRedis(t)

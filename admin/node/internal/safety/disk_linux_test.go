@@ -31,7 +31,7 @@ func mountArgs(t *testing.T) []string {
 		}
 		reasons = append(reasons, fmt.Sprintf("unshare %s: %v %s", strings.Join(flags, " "), err, strings.TrimSpace(string(out))))
 	}
-	t.Skipf("nothing may be mounted here, neither as root nor in a user namespace: %s", strings.Join(reasons, "; "))
+	resptest.Unprivileged(t, "nothing may be mounted here, neither as root nor in a user namespace: %s", strings.Join(reasons, "; "))
 	return nil
 }
 
