@@ -55,6 +55,8 @@ type Config struct {
 	// Neither may block.
 	Figures func() Figures
 	Reports func() map[string]Figures
+	// NodeReports returns Observation.Nodes without blocking. It may be nil.
+	NodeReports func() map[string]NodeReport
 	// TLSErrors returns Observation.TLSErrors without blocking. It may be nil.
 	TLSErrors func() map[string]string
 	// ReloadErrors returns Observation.ReloadErrors without blocking. It may be nil.

@@ -30,10 +30,12 @@ type (
 	Remedy      = warning.Remedy
 	Alternative = warning.Alternative
 	Observation = warning.Observation
-	ErrorRate   = warning.ErrorRate
-	Export      = importer.Export
-	Import      = importer.Import
-	Redis       = backend.Redis
+	// NodeReport holds the problems that only a node itself can see.
+	NodeReport = warning.NodeReport
+	ErrorRate  = warning.ErrorRate
+	Export     = importer.Export
+	Import     = importer.Import
+	Redis      = backend.Redis
 )
 
 // Values of Takes, Level and Export.Format.

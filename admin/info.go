@@ -43,9 +43,10 @@ type Overview struct {
 	Totals       *Totals       `json:"totals" doc:"Metrics summed over all nodes; percentiles are from the slowest node"`
 	At           int64         `json:"at" doc:"Unix milliseconds"`
 
-	Recent List[topology.Change] `json:"recent" doc:"Recent changes and the last failover, newest first"`
-	Raft   Raft                  `json:"raft" doc:"Raft status of the queried node"`
-	Backup *topology.Backup      `json:"backup,omitempty" doc:"Last verified backup, if any"`
+	Running List[Work]            `json:"running" doc:"Jobs, tasks, rotations and promotions in progress"`
+	Recent  List[topology.Change] `json:"recent" doc:"Recent changes and the last failover, newest first"`
+	Raft    Raft                  `json:"raft" doc:"Raft status of the queried node"`
+	Backup  *topology.Backup      `json:"backup,omitempty" doc:"Last verified backup, if any"`
 	// text formats the overview like Redis's INFO. It runs after the overview has been redacted.
 	text func(Overview) []byte
 }
@@ -81,13 +82,13 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 	v := Overview{
 		ClusterID: state.ClusterID, NodeID: status.ID, Version: state.Nodes[status.ID].Version, LeaderID: Text(status.LeaderID),
 		LeaderHTTP: Text(state.Nodes[status.LeaderID].HTTPAddr), Epoch: state.Epoch, LeaseLeftMS: new(int64),
-		OnQuorumLoss: state.Settings.Text("on-quorum-loss"), At: now.UnixMilli(), Recent: recent(state),
+		OnQuorumLoss: state.Settings.Text("on-quorum-loss"), At: now.UnixMilli(), Running: o.running(state), Recent: recent(state),
 		Counts: Counts{Nodes: len(state.Nodes), Voters: len(status.Voters), Groups: len(groups), SlotsTotal: topology.SlotCount,
 			SlotsAssigned: topology.SlotCount - state.Unassigned()},
 		Warnings: Warnings(Observation{
 			State: state, Status: status, Servers: health, Prospects: o.failoverReadiness(state, health), PeerSecret: o.cfg.PeerSecret,
 			Held: o.holds.Observe(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: errorsByNode(o.cfg.TLSErrors),
-			ReloadErrors: errorsByNode(o.cfg.ReloadErrors), Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Journals: o.journalReports(), Certificates: o.certificates(status.ID), Secrets: o.secretObservation(), Now: now,
+			ReloadErrors: errorsByNode(o.cfg.ReloadErrors), Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Nodes: o.nodeReports(), Certificates: o.certificates(status.ID), Secrets: o.secretObservation(), Now: now,
 		}),
 	}
 	v.Backup = orNull(state.Backup)
@@ -111,7 +112,9 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 	if !r.Local {
 		var leaders Overview
 		if o.queryLeaderJSON(ctx, who, "CODIS.INFO", &leaders) {
-			v.Totals = leaders.Totals
+			if v.Totals = leaders.Totals; len(leaders.Running) > 0 { // an older leader sends none
+				v.Running = leaders.Running
+			}
 			v.Warnings = warning.Merge(v.Warnings, leaders.Warnings)
 		} else if nodes, err := o.nodes(ctx, Caller{forwarded: true}, none{}); err == nil {
 			v.Totals = TotalsOf(nodes)
@@ -173,6 +176,13 @@ func (o *Ops) certificates(self string) map[string]time.Time {
 		}
 	}
 	return all
+}
+
+func (o *Ops) nodeReports() map[string]NodeReport {
+	if o.cfg.NodeReports == nil {
+		return nil
+	}
+	return o.cfg.NodeReports()
 }
 
 func errorsByNode(source func() map[string]string) map[string]string {
@@ -252,6 +262,9 @@ func infoText(v Overview, state *topology.State, status raftstore.Status, groups
 		line(fmt.Sprint("group_", g.ID), fmt.Sprintf("master=%s,replicas=%d,slots=%d,epoch=%d", g.Master, len(g.Servers)-1, g.Slots, g.Epoch))
 	}
 	section("Jobs")
+	for n, w := range v.Running {
+		line(fmt.Sprint("running_", n+1), w)
+	}
 	line("jobs", len(jobs))
 	for _, j := range jobs {
 		line(fmt.Sprint("job_", j.ID), fmt.Sprintf("kind=%s,state=%s,slots_done=%d,slots_total=%d,keys=%d", j.Kind, j.State, j.SlotsDone, j.SlotsTotal, j.Keys))

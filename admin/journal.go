@@ -148,10 +148,3 @@ func (o *Ops) journalPurge(ctx context.Context, who Caller, _ none) (done Notes,
 	}
 	return done, nil
 }
-
-func (o *Ops) journalReports() map[string]journal.Status {
-	if o.cfg.Safety.JournalReports == nil {
-		return nil
-	}
-	return o.cfg.Safety.JournalReports()
-}

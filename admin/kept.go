@@ -40,10 +40,8 @@ type Safety struct {
 	DeleteKept func(ctx context.Context, id string) (found bool, err error)
 	// KeptCounts returns the number of copies by node ID, without blocking.
 	KeptCounts func() map[string]int
-	// Journals queries the reachable nodes for the status of their journals. JournalReports returns what they have last reported,
-	// without blocking. Both are keyed by node ID.
-	Journals       func(context.Context) map[string]journal.Status
-	JournalReports func() map[string]journal.Status
+	// Journals queries the reachable nodes for the status of their journals, by node ID.
+	Journals func(context.Context) map[string]journal.Status
 	// Locate returns the sources that the reachable nodes have for a moment. Load returns nil if the request's node is unreachable.
 	Locate func(context.Context, journal.Moment) []journal.Source
 	Load   func(context.Context, RewindLoad) *scratch.Status

@@ -219,8 +219,6 @@ func checkRestorable(v fleet.View) error {
 		return operation.Refuse(topology.CodeBusy, hint, "the cluster already serves the data of a completed restore")
 	case len(v.State.Groups) > 0:
 		return operation.Refuse(topology.CodeBusy, hint, "the cluster has %d groups", len(v.State.Groups))
-	case v.State.Rotations.Servers.Running():
-		return operation.Refuse(topology.CodeBusy, "retry when it has finished", "the servers' password is being rotated")
 	}
 	return v.State.Admit(topology.Command{Body: topology.RestoreDone{}})
 }

@@ -130,8 +130,10 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 	}
 	timeout := [...]time.Duration{TakesNodes: o.cfg.Timeout, TakesServers: o.cfg.AttachTimeout, TakesKeys: o.cfg.ScanTimeout}[op.Takes]
 	local, _ := request.(interface{ leaderless() bool })
-	switch {
+	switch successor := o.cfg.Store.State().Sites.Successor; {
 	case local != nil && local.leaderless():
+	case op.Do.Change && successor != nil:
+		return nil, operation.Refuse(topology.CodeBusy, "use a node of that site; CODIS.INFO has details", "another site has taken over and promoted %s", successor.Server)
 	case op.Leader && !who.user.MayReadAll() && o.cfg.Store.State().Format < 7: // the leader would not redact its reply
 	case op.Leader:
 		if reply, ok := o.queryLeader(ctx, who, args); ok {
@@ -142,6 +144,9 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 		return nil, operation.Refuse(CodeNoLeader, "try again", "node %s is no longer the leader", o.cfg.Store.Status().ID)
 	default:
 		return o.forward(ctx, who, timeout+forwardGrace, args)
+	}
+	if who.user != nil && !who.forwarded && op.Role() == acl.RoleAdmin && o.cfg.Store.Status().LeaseLeft <= 0 {
+		return nil, operation.Refuse(CodeNoPerm, "log in with this node's admin password", "this node has no lease, so user %s may have been deleted or changed", who.user.Name)
 	}
 	if op.Do.Change || op.Takes != TakesNodes { // other reads are fast, or have their own timeout
 		var cancel context.CancelFunc

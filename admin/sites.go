@@ -289,13 +289,8 @@ func checkSwap(obs warning.Observation, name string) error {
 	if site := siteOf(obs, name); !site.CanTakeOver {
 		return refuse("see CODIS.SITES", "%s", site.Why[0])
 	}
-	for _, id := range sortedKeys(s.Jobs) {
-		if !s.Jobs[id].State.Finished() {
-			return refuse("wait for it, or cancel it", "job %d is in progress", id)
-		}
-	}
-	if t := s.Fleet.Task; t.Running() {
-		return refuse("wait for it, or cancel it", "a %s is in progress", t.Kind)
+	if err := s.CheckStart(topology.ActivitySitePromotion); err != nil {
+		return err
 	}
 	durability := s.Settings.Int("durability-replicas")
 	for _, c := range warning.CopiesAt(obs, name) {
@@ -320,6 +315,9 @@ func (o *Ops) takeOver(ctx context.Context, who Caller, obs warning.Observation,
 	const moveClients = "warning: if site %s is only cut off, it keeps serving until the link returns, and those writes are lost too: move its clients now"
 	// After an earlier promotion or codis recover, the site has the leader, and only the masters are missing.
 	if s.Nodes[obs.Status.LeaderID].Site == name && (s.Sites.Primary == name || len(s.NodesAt(s.Sites.Primary)) == 0) {
+		if successor := s.Sites.Successor; successor != nil {
+			done.addf("warning: the site that promoted %s has taken over, and all writes since then are missing here; if its nodes return, they replace this site again", successor.Server)
+		}
 		if s.Sites.Primary == name && len(done.Notes) == 0 {
 			done.addf("site %s is already the primary site", name)
 			return done, nil

@@ -119,6 +119,10 @@ func (ld *leadership) refuseTakenID(ctx context.Context, old topology.Node) *top
 		return refusal
 	}
 	refusal.Message = fmt.Sprintf("node ID %s is taken by the node at %s, which is unreachable", old.ID, old.Addr)
-	refusal.Hint = fmt.Sprintf("choose another ID, or, if that node is permanently lost, run CODIS.NODE REMOVE %s and try again", old.ID)
+	force := ""
+	if slices.ContainsFunc(ld.state().Fleet.Servers, func(m topology.ManagedServer) bool { return m.Node == old.ID }) {
+		force = " FORCE"
+	}
+	refusal.Hint = fmt.Sprintf("choose another ID, or, if that node is permanently lost, run CODIS.NODE REMOVE %s%s and try again", old.ID, force)
 	return refusal
 }

@@ -82,12 +82,18 @@ func (ds *discovery) announceOnce() bool {
 		ds.greetAll()
 		return false
 	}
-	if !wrong {
+	var news topology.Body
+	switch former := ds.local.former; {
+	case wrong:
+		news = topology.NodeAnnounce{Node: ds.local.described(ds.state().Format)}
+	case former != nil && len(former.State.Undone(ds.state())) > 0:
+		news = former.State
+	default:
 		return true
 	}
 	ctx, cancel := context.WithTimeout(ds.ctx, ds.cfg.PeerTimeout)
 	defer cancel()
-	outcome, err := ds.proposer.propose(ctx, topology.Command{Who: "node " + ds.self.ID, Body: topology.NodeAnnounce{Node: ds.local.described(ds.state().Format)}})
+	outcome, err := ds.proposer.propose(ctx, topology.Command{Who: "node " + ds.self.ID, Body: news})
 	if err == nil {
 		err = outcome.Err()
 	}
@@ -168,6 +174,14 @@ func (ds *discovery) handleReply(ctx context.Context, reply greeting, err error)
 		ds.local.failAsDuplicate(lease.ErrCopy)
 		return true
 	}
+	// A copy that was a member for a while has its own address in its table, and learns that of the original only here.
+	for _, known := range reply.Table {
+		if known.PeerAddr == ds.self.PeerAddr {
+			continue
+		} else if err := ds.local.checkDuplicate(ctx, known); err != nil {
+			ds.fail(err)
+		}
+	}
 	ds.learn(reply)
 	return true
 }
@@ -180,8 +194,8 @@ func (ds *discovery) newGreeting() greeting {
 // peer.
 func (ds *discovery) learn(g greeting) {
 	ds.peers.addresses.learnTable(g.Table...)
-	for _, seen := range append(g.Heard, g.announcement) {
-		if seen.Node.ID != ds.self.ID && topology.CheckNode(seen.Node) == nil {
+	for i, seen := range append(g.Heard, g.announcement) {
+		if seen.firstHand = i == len(g.Heard); seen.Node.ID != ds.self.ID && topology.CheckNode(seen.Node) == nil {
 			ds.peers.addresses.learn(seen)
 		}
 	}
@@ -219,6 +233,8 @@ type announcement struct {
 	Node topology.Node `json:"node"`
 	// Starts is the number of times the node's directory has been opened. It orders announcements regardless of who relayed them.
 	Starts uint64 `json:"starts"`
+	// firstHand overrides that order, since a copy of the directory may have been opened more often.
+	firstHand bool
 }
 
 // addresses collects candidate peer addresses from the table, the Raft log, announcements, and newer tables of peers. They may
@@ -244,7 +260,7 @@ func (a *addresses) learn(announcements ...announcement) {
 	defer a.mu.Unlock()
 	for _, s := range announcements {
 		old, ok := a.announced[s.Node.ID]
-		if !ok || old.Node.Incarnation != s.Node.Incarnation || old.Starts < s.Starts {
+		if !ok || old.Node.Incarnation != s.Node.Incarnation || old.Starts < s.Starts || s.firstHand {
 			a.announced[s.Node.ID] = s
 		}
 	}

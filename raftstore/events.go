@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -17,7 +18,7 @@ type raftEvents struct {
 	leaderChanges atomic.Uint64
 
 	mu          sync.Mutex
-	unreachable map[string]struct{} // guarded by mu; on the leader, the nodes whose heartbeats fail
+	unreachable map[string]time.Time // guarded by mu; on the leader, when each node's heartbeat last failed
 }
 
 // observe is the goroutine that consumes Raft's observations.
@@ -62,7 +63,7 @@ func (ev *raftEvents) record(event raft.Observation) {
 	case raft.FailedHeartbeatObservation:
 		ev.mu.Lock()
 		defer ev.mu.Unlock()
-		ev.unreachable[string(data.PeerID)] = struct{}{}
+		ev.unreachable[string(data.PeerID)] = time.Now()
 	case raft.ResumedHeartbeatObservation:
 		ev.mu.Lock()
 		defer ev.mu.Unlock()
@@ -84,5 +85,8 @@ func (ev *raftEvents) unreachableNodes() []string {
 	members := ev.state().Nodes // ignore failed heartbeats to removed nodes
 	ev.mu.Lock()
 	defer ev.mu.Unlock()
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(ev.unreachable)), func(id string) bool { return members[id].ID == "" })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(ev.unreachable)), func(id string) bool {
+		// A heartbeat of an earlier term can fail late, and Raft then never reports that heartbeats have resumed.
+		return members[id].ID == "" || ev.transport.contacts.repliedSince(id, ev.unreachable[id])
+	})
 }

@@ -288,3 +288,15 @@ func random(n int) []byte {
 	rand.Read(b)
 	return b
 }
+
+func TestNodeWithAFullDiskStartsAndStops(t *testing.T) {
+	t.Parallel()
+	nodes := newCluster(t, 3)
+	n := nodes[2]
+	n.close()
+	n.cfg.BeforeWrite = func() error { return errors.New("no space left on device") }
+	n.open()
+	mustPropose(t, leaderOf(t, nodes[:2]), group(1))
+	resptest.WaitFor(t, "the problem to be reported", func() bool { return n.Status().DiskError != nil })
+	n.close()
+}

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -238,6 +239,9 @@ func (ld *leadership) confirm(ctx context.Context) error {
 		}
 		return fmt.Errorf("confirm leadership: %w: %w", ErrNotLeader, err)
 	}
+	if ld.state().Sites.Successor != nil {
+		return fmt.Errorf("%w: %w", ErrNotLeader, errSuperseded)
+	}
 	return leases.check()
 }
 
@@ -272,9 +276,13 @@ func (ld *leadership) transfer(ctx context.Context, id string) error {
 // errDiskSlow is why a leader with a working but slow disk resigns.
 var errDiskSlow = errors.New("writes to its Raft log are slow")
 
-// resignEvery is the minimum interval between resignations. It keeps leadership from circulating when all nodes have the same
-// problem.
-const resignEvery = time.Minute
+const (
+	// resignEvery is the minimum interval between resignations. It keeps leadership from circulating when all nodes have the same
+	// problem.
+	resignEvery = time.Minute
+	// resignRetry is the delay after a failed attempt, during which Raft has refused all entries.
+	resignRetry = 10 * time.Second
+)
 
 func (ld *leadership) resign(ctx context.Context, to string, why error) {
 	if last := ld.resigned.Load(); last != 0 && ld.now()-last < int64(resignEvery) {
@@ -282,6 +290,7 @@ func (ld *leadership) resign(ctx context.Context, to string, why error) {
 	}
 	// A successful transfer ends the leader's context, and may return that error.
 	if err := ld.transfer(ctx, to); err != nil && ld.isLeader() {
+		ld.resigned.Store(ld.now() - int64(resignEvery-resignRetry))
 		ld.log.Debug("this node could not resign as leader", "reason", why, "error", err)
 		return
 	}
@@ -290,26 +299,16 @@ func (ld *leadership) resign(ctx context.Context, to string, why error) {
 }
 
 func (ld *leadership) handOver(ctx context.Context, id string) error {
-	if ld.state().Voters() < 2 {
+	if id = cmp.Or(id, ld.nextLeader()); id == "" || ld.state().Voters() < 2 {
 		return errNoOtherVoter
 	}
-	// A transfer that has timed out leaves a request in the queue of the node's replication. A second one would block on that queue, and
-	// if the term ended meanwhile, Raft would refuse all entries until this process restarts.
-	if failed, ok := ld.failedTransfers.Load(id); ok && ld.peers.contacts.appended(id) <= failed.(int64) {
+	if ld.isBehind(id) {
 		return fmt.Errorf("node %s has %w", id, errNotCaughtUp)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*ld.cfg.ElectionTimeout+time.Second)
 	defer cancel()
-	var future raft.Future
-	if id == "" {
-		future = ld.raft.LeadershipTransfer()
-	} else {
-		future = ld.raft.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(id))
-	}
-	if err := ld.await(ctx, future); err != nil {
-		if id != "" {
-			ld.failedTransfers.Store(id, time.Now().UnixMilli())
-		}
+	if err := ld.await(ctx, ld.raft.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(id))); err != nil {
+		ld.failedTransfers.Store(id, time.Now().UnixMilli())
 		return err
 	}
 	// Wait until the new leader is known. Until then, forwarded commands would loop back to this node.
@@ -324,6 +323,30 @@ func (ld *leadership) handOver(ctx context.Context, id string) error {
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// isBehind reports whether a node has stored no entry since a transfer to it failed. That transfer has left a request in the queue of
+// the node's replication. A second one would block on the queue, and if the term ended meanwhile, Raft would refuse all entries until
+// this process restarts.
+func (ld *leadership) isBehind(id string) bool {
+	failed, ok := ld.failedTransfers.Load(id)
+	return ok && ld.peers.contacts.appended(id) <= failed.(int64)
+}
+
+// nextLeader returns the other voter with the newest log, or "" if there is none. It prefers reachable ones that are not behind.
+func (ld *leadership) nextLeader() (next string) {
+	voters, _ := ld.servers()
+	unreachable, newest := ld.events.unreachableNodes(), int64(-2)
+	for _, id := range voters {
+		appended := ld.peers.contacts.appended(id)
+		if ld.isBehind(id) || slices.Contains(unreachable, id) {
+			appended = -1
+		}
+		if id != ld.self.ID && appended > newest {
+			next, newest = id, appended
+		}
+	}
+	return next
 }
 
 // wake triggers the leader's control loop.

@@ -63,6 +63,9 @@ func (b *leases) check() error {
 	return ErrNotLeader
 }
 
+// errSuperseded is returned while the table has evidence of a successor.
+var errSuperseded = errors.New("another site has taken over")
+
 // record stores a node's message in the ledger and wakes barriers.
 func (b *leases) record(r lease.Renewal) error {
 	now, member := b.leader.now(), b.leader.state().Nodes[r.ID]
@@ -110,10 +113,13 @@ func (b *leases) adopted() uint64 {
 }
 
 func (b *leases) grant(arrived int64, length time.Duration, r lease.Renewal) error {
-	member := b.leader.state().Nodes[r.ID]
+	state := b.leader.state()
+	if state.Sites.Successor != nil {
+		return errSuperseded
+	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.ledger.Grant(arrived, length, r, member)
+	return b.ledger.Grant(arrived, length, r, state.Nodes[r.ID])
 }
 
 // refusesCopy reports whether the leader has already accepted another process with the same identity as the sender of g.

@@ -22,7 +22,9 @@ type localNode struct {
 	joined     atomic.Bool // this node has been in the published table
 	removed    atomic.Bool
 	started    atomic.Bool // Raft is running
-	former     *formerNode // set by identify if the directory was reset and has not rejoined
+	// cloned is the Boottime at which another process with this directory was last refused, or 0.
+	cloned atomic.Int64
+	former *formerNode // set by identify if the directory was reset and has not rejoined
 
 	mu       sync.Mutex
 	identity identity // guarded by mu once Raft has started
@@ -101,30 +103,33 @@ func (ln *localNode) current() identity {
 	return ln.identity
 }
 
-// checkDuplicate returns an error if another process already responds as this node at the address in the table.
+// checkDuplicate returns an error if another process already responds as this node at the address in a table's entry.
 //
 // A cloned virtual machine or a restored disk would duplicate the node's vote and lease, which the directory lock cannot
 // prevent. As a second check, the leader accepts renewals from one process only: the last one started, or on a tie the first
 // one seen (lease.Ledger). The other stops. Both processes log the conflict, but by then the copy may have voted, and barriers
 // rely on one process's acknowledgements while the other still has a lease. So a copied directory must never be started.
-func (ln *localNode) checkDuplicate(ctx context.Context) error {
-	known, member := ln.state().Nodes[ln.identity.NodeID]
-	if !member || known.Incarnation != ln.identity.Incarnation {
+func (ln *localNode) checkDuplicate(ctx context.Context, known topology.Node) error {
+	id := ln.current()
+	if known.ID != id.NodeID || known.Incarnation != id.Incarnation {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, ln.cfg.HeartbeatTimeout)
 	defer cancel()
-	self := peer.Identity{ID: ln.identity.NodeID, Incarnation: ln.identity.Incarnation}
-	// This node's port is not open yet, so any response comes from another process.
-	c, err := peer.Visit(ctx, ln.peerConfig(), ln.identity.ClusterID, known.PeerAddr, self)
+	self := peer.Identity{ID: id.NodeID, Incarnation: id.Incarnation}
+	c, err := peer.Visit(ctx, ln.peerConfig(), id.ClusterID, known.PeerAddr, self)
 	if err != nil {
 		return nil // most likely nothing is listening
 	}
 	defer c.Close()
-	hello := greeting{Run: ln.runID, announcement: announcement{Starts: ln.identity.Starts, Node: topology.Node{
+	hello := greeting{Run: ln.runID, announcement: announcement{Starts: id.Starts, Node: topology.Node{
 		ID: self.ID, Incarnation: self.Incarnation, Addr: ln.cfg.ClientAdvertise, PeerAddr: ln.cfg.PeerAddr,
 	}}}
-	_, _ = peer.Call(ctx, c, "ANNOUNCE", encodeMessage(hello)) // make the other process log the conflict too
+	var reply greeting
+	err = callOn(ctx, c, &reply, "ANNOUNCE", encodeMessage(hello))  // makes the other process report the conflict too
+	if ln.started.Load() && (err != nil || reply.Run == ln.runID) { // once its port is open, this process may have replied itself
+		return nil
+	}
 	return fmt.Errorf("%w: node %s is running at %s (peer address %s); stop it first. To join as another node, %s with a new --id",
 		ErrCopy, self.ID, known.Addr, known.PeerAddr, resetAdvice(ln.cfg.Dir))
 }
@@ -132,6 +137,7 @@ func (ln *localNode) checkDuplicate(ctx context.Context) error {
 // logDuplicate logs an error if a greeting comes from another process with this node's identity.
 func (ln *localNode) logDuplicate(g greeting) {
 	if g.Node.ID == ln.self.ID && g.Node.Incarnation == ln.self.Incarnation && g.Run != ln.runID {
+		ln.cloned.Store(ln.now())
 		ln.log.Error("rejected another process that was started with a copy of this node's directory", "id", ln.self.ID,
 			"its_address", g.Node.Addr, "its_peer_address", g.Node.PeerAddr)
 	}

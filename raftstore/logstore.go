@@ -129,6 +129,10 @@ const termRetry = 100 * time.Millisecond
 // On shutdown, the calling goroutine exits here, before Raft can act on the term.
 func (l *logStore) SetUint64(key []byte, value uint64) error {
 	if bytes.Equal(key, termKey) {
+		// NewRaft stores the term that it has just read. With a full disk, Open would then neither return nor stop.
+		if stored, _ := l.GetUint64(key); stored == value {
+			return nil
+		}
 		l.termPending.CompareAndSwap(0, time.Now().UnixNano())
 	}
 	for {

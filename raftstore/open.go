@@ -30,7 +30,9 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 		if err == nil {
 			return s, nil
 		}
-		if stopErr := s.stop(ctx); errors.Is(err, ErrRestart) && !resumed && stopErr == nil {
+		stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), failedAfter*cfg.DiskTimeout) // a canceled Open must release the directory too
+		stopErr := s.stop(stopping)
+		if cancel(); errors.Is(err, ErrRestart) && !resumed && stopErr == nil {
 			err = resume(cfg, s.local.current())
 		}
 		if err != nil {
@@ -86,7 +88,7 @@ func (s *Store) open(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := s.local.checkDuplicate(ctx); err != nil {
+	if err := s.local.checkDuplicate(ctx, s.state().Nodes[s.local.current().NodeID]); err != nil {
 		return err
 	}
 	if err := s.joiner.redeem(ctx); err != nil {

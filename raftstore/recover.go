@@ -22,10 +22,6 @@ import (
 	"codis/router/secure"
 )
 
-// epochsAhead is how far a recovery advances the log index. The lost nodes may have written later entries, whose indexes the Redis
-// servers still hold as fencing epochs. The jump is larger than thirty years' worth of entries.
-const epochsAhead = 1_000_000_000
-
 // RecoveryConfig configures OpenRecovery.
 type RecoveryConfig struct {
 	Dir string
@@ -311,9 +307,9 @@ func (f *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 		return nil, f.err
 	}
 	node, member := f.state.Nodes[r.NodeID]
-	cluster, ahead := peer.NextGeneration(f.state.ClusterID), uint64(epochsAhead)
+	cluster, ahead := peer.NextGeneration(f.state.ClusterID), uint64(topology.RecoveryGap)
 	if r.identity.Takeover != "" || member && node.Site != f.state.Sites.Primary { // outrank a recovery at the primary site, which may be only cut off
-		cluster, ahead = peer.GenerationAt(f.state.ClusterID, time.Now()), 2*epochsAhead
+		cluster, ahead = peer.GenerationAt(f.state.ClusterID, time.Now()), 2*topology.RecoveryGap
 	}
 	cluster = cmp.Or(r.identity.Recovering, cluster) // after an interruption, reuse the ID that the first attempt chose
 	after, err := topology.Recover(f.state, topology.Recovery{

@@ -76,7 +76,7 @@ func TestRecover(t *testing.T) {
 			survivor.open()
 			resptest.WaitFor(t, "the survivor to lead", func() bool { return survivor.IsLeader() && settled(survivor) })
 			state := survivor.State()
-			if len(state.Groups) != 10 || state.ClusterID != r.Before.ClusterID+"-r1" || state.Epoch <= epoch+epochsAhead/2 {
+			if len(state.Groups) != 10 || state.ClusterID != r.Before.ClusterID+"-r1" || state.Epoch <= epoch+topology.RecoveryGap/2 {
 				t.Errorf("%d groups, cluster %s, epoch %d", len(state.Groups), state.ClusterID, state.Epoch)
 			}
 			if last := state.History[len(state.History)-1]; !strings.Contains(last.What, "recovered") || !strings.Contains(last.What, returning.cfg.ID) || last.Who != "test" {

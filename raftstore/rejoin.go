@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"codis/raftstore/peer"
+	"codis/raftstore/topology"
 )
 
 // formerFile is the file that stores a formerNode between a reset and the node's rejoining.
@@ -31,6 +32,8 @@ type formerNode struct {
 	Automatic bool `json:"automatic,omitempty"`
 	// Site is the site that the node belonged to.
 	Site string `json:"site,omitempty"`
+	// State lets a recovered cluster see which credentials it has brought back.
+	State topology.FormerState `json:"state,omitzero"`
 }
 
 // readFormer returns nil unless the directory was reset and has not rejoined.

@@ -108,6 +108,7 @@ func (rn *renewer) renewOnce(leaderChanged <-chan struct{}, sent int64, times le
 		return err
 	}
 	if reported := rn.copied.Swap(reply.Copied); reply.Copied && !reported {
+		rn.local.cloned.Store(rn.now())
 		rn.log.Error("another process was started with a copy of this node's directory; it was refused a lease", "id", rn.self.ID, "directory", rn.cfg.Dir)
 	}
 	rn.lease.Extend(sent, reply.Lease)

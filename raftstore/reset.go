@@ -76,6 +76,7 @@ func (f *formerNode) learn(id *identity, state *topology.State) {
 		return
 	}
 	f.ClusterID, f.Archive, f.Peers, f.Site = state.ClusterID, f.Moving, nil, state.Nodes[f.NodeID].Site
+	f.State = topology.FormerState{Cluster: state.ClusterID, Epoch: state.Epoch, Fingerprints: state.Fingerprints()}
 	for _, node := range state.Nodes {
 		if node.ID != f.NodeID {
 			f.Peers = append(f.Peers, node.Addr)

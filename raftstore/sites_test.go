@@ -103,3 +103,18 @@ func TestTransferIsRepeatedOnlyAfterItsTargetHasCaughtUp(t *testing.T) {
 	dead.open()
 	resptest.WaitFor(t, "the transfer", func() bool { _ = leader.leadership.handOver(t.Context(), dead.cfg.ID); return dead.isLeader() })
 }
+
+func TestResignationSkipsAFailedTargetAndIsNotRepeated(t *testing.T) {
+	t.Parallel()
+	_, leader, dead := withDeadFollower(t, 3)
+	mustPropose(t, leader, group(1))
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	leader.leadership.resign(ctx, dead.cfg.ID, errDiskSlow)
+	if leader.leadership.resign(t.Context(), "", errDiskSlow); !leader.isLeader() {
+		t.Fatal("the resignation was repeated immediately")
+	}
+	if next := leader.leadership.nextLeader(); next == "" || next == dead.cfg.ID {
+		t.Errorf("got the next leader %q, want the running follower", next)
+	}
+}

@@ -61,6 +61,8 @@ type Status struct {
 	DiskError error
 	// LockedOut reports that this node has no lease, and that another node rejects its cluster secret.
 	LockedOut bool
+	// Cloned reports whether a process with a copy of this node's directory was refused within the last ten minutes.
+	Cloned bool
 	// Removed reports whether this node was removed from its cluster.
 	Removed bool
 }
@@ -98,6 +100,9 @@ func (s *Store) Status() Status {
 	}
 	if err := s.joiner.lastError.Load(); err != nil && !status.Joined {
 		status.JoinError = *err
+	}
+	if at := s.local.cloned.Load(); at != 0 {
+		status.Cloned = s.now()-at < int64(10*time.Minute)
 	}
 	status.CommitIndex, status.AppliedIndex = s.progress()
 	if leases := s.leadership.leases.Load(); leases != nil {

@@ -46,7 +46,7 @@ func newStore(cfg Config) *Store {
 	s := &Store{core: co, closed: make(chan struct{})}
 	s.keys = &keyring{core: co}
 	s.local = &localNode{core: co, keys: s.keys, runID: rand.Text()}
-	s.events = &raftEvents{core: co, unreachable: map[string]struct{}{}}
+	s.events = &raftEvents{core: co, unreachable: map[string]time.Time{}}
 	s.peers = &peerClient{core: co, local: s.local, contacts: contacts{met: map[string]lastContact{}}}
 	s.presence = &presenceService{core: co, peers: s.peers}
 	s.proposer = &proposer{core: co, local: s.local, events: s.events, peers: s.peers, commits: newCommitTimes()}
@@ -105,6 +105,9 @@ func (s *Store) watch() {
 		var again <-chan time.Time
 		if s.local.checkMembership() {
 			again = time.After(s.cfg.RetryMin)
+		}
+		if s.state().Sites.Successor != nil {
+			s.lease.Extend(s.now(), 0) // the leader grants no more, and a write under the current one would be lost
 		}
 		select {
 		case <-changed:

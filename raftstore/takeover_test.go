@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"codis/raftstore/peer"
+	"codis/raftstore/topology"
 	"codis/router/resp/resptest"
 )
 
@@ -30,7 +31,7 @@ func TestFormerNodeIsCalledWhileItStarts(t *testing.T) {
 	record := old.self
 	survivor.close()
 	old.close()
-	if r := mustRecover(t, survivor); r.After.Epoch < 2*epochsAhead {
+	if r := mustRecover(t, survivor); r.After.Epoch < 2*topology.RecoveryGap {
 		t.Errorf("got epoch %d, which a recovery at the primary site could exceed", r.After.Epoch)
 	}
 	survivor.cfg.Join = nil

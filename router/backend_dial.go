@@ -118,7 +118,7 @@ var errBackendUnrecorded = errors.New("the server has restarted and may have los
 // if the node has no lease and thus no leader to wait for.
 func (b *backend) recorded() bool {
 	want := b.srv.recordedID
-	return want == "" || want == b.runID || b.srv.role != routing.RoleMaster || !b.l.leased()
+	return want == "" || want == b.runID || b.srv.role != routing.RoleMaster && !b.srv.health.Usable || !b.l.leased()
 }
 
 // awaitRecord waits for the table to record the server's run ID, unless a wait for the same process has already

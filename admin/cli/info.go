@@ -27,6 +27,16 @@ func (s *session) printInfo(o admin.Overview) error {
 		cluster += fmt.Sprintf(", %d migrating", c.SlotsMoving)
 	}
 	heading = append(heading, []string{"cluster", cluster})
+	if len(o.Running) > 0 { // one line, since the problems need the screen
+		text := o.Running[0].String()
+		if s.screen.terminal {
+			text = ellipsis(text, max(minLastWidth, s.screen.width-30))
+		}
+		if len(o.Running) > 1 {
+			text += fmt.Sprintf("; %d more", len(o.Running)-1)
+		}
+		heading = append(heading, []string{"running", text})
+	}
 	if b := o.Backup; b != nil {
 		heading = append(heading, []string{"backup", ago(o.At-b.At) + ", " + b.Location})
 	}

@@ -46,7 +46,7 @@ func (v View) moves() (moves []topology.ServerMove) {
 	for _, m := range v.State.Fleet.Servers {
 		used[m.Addr] = true
 		move := topology.ServerMove{ID: m.ID, Node: v.holder(m), Addr: m.Addr}
-		if host := v.Reports[move.Node].Host; host != "" && m.Active() {
+		if host := v.Reports[move.Node].Host; host != "" && m.Active() && !v.runsElsewhere(m) {
 			_, port, _ := net.SplitHostPort(m.Addr)
 			move.Addr = net.JoinHostPort(host, port)
 		}
@@ -69,6 +69,14 @@ func (v View) moves() (moves []topology.ServerMove) {
 		used[move.Addr] = true
 	}
 	return moves
+}
+
+// runsElsewhere reports whether a server may still respond at its address, although its node has another host and no such process.
+// The node then runs with a copy of its directory, whose data is outdated.
+func (v View) runsElsewhere(m topology.ManagedServer) bool {
+	h, host := v.Health[m.Addr], v.Reports[m.Node].Host
+	gone := h.State == probe.StateDown || h.State == probe.StateDenied || h.RunID != "" && h.RunID != recordOf(v.State.Groups[m.Group], m.Addr).RunID
+	return m.Phase == topology.ServerMember && host != "" && host != hostOf(m.Addr) && v.holder(m) == m.Node && v.Status(m).PID == 0 && !gone
 }
 
 // attached reports whether a server's address is in a group. An operator can attach a detached server as an external one.

@@ -14,7 +14,7 @@ import (
 func TestWhenServersMove(t *testing.T) {
 	host := func(v View, node, host string) {
 		r := v.Reports[node]
-		r.Host, r.Port = host, 1
+		r.Host, r.Port, r.Servers = host, 1, map[string]supervisor.Status{node: {PID: 1}}
 		v.Reports[node] = r
 	}
 	down := func(v View) { delete(v.Reports, "b"); v.Health["b:1"] = probe.Health{State: probe.StateDown} }
@@ -31,6 +31,12 @@ func TestWhenServersMove(t *testing.T) {
 		{"new host", "", func(v View) { host(v, "b", "x") }, "[{b b x:1}]"},
 		{"swapped hosts", "", func(v View) { host(v, "a", "b"); host(v, "b", "a") }, "[{a a b:1} {b b a:1}]"},
 		{"host of a machine that is down", "", func(v View) { host(v, "a", "b"); down(v) }, "[{a a b:2}]"},
+		{"a copy on a new host", "", func(v View) { host(v, "b", "x"); clear(v.Reports["b"].Servers) }, "[]"},
+		{"a new host after a reboot", "", func(v View) {
+			host(v, "b", "x")
+			clear(v.Reports["b"].Servers)
+			v.Health["b:1"] = probe.Health{State: probe.StateDown}
+		}, "[{b b x:1}]"},
 		{"older format", "", func(v View) { host(v, "b", "x"); v.State.Format = topology.FleetFormat }, "[]"},
 		{"its node is up", supervisor.ClaimRunning, func(v View) { v.Health["b:1"] = probe.Health{State: probe.StateDown} }, "[]"},
 		{"it outlives its node", supervisor.ClaimStopped, func(v View) { delete(v.Reports, "b"); v.Health["b:1"] = probe.Health{State: probe.StateUp} }, "[]"},

@@ -84,11 +84,11 @@ func (v View) simulate(change Change, at scope) (Change, error) {
 // beginTask returns the layout with a new task.
 func (v View) beginTask(kind topology.TaskKind) (topology.Layout, error) {
 	l := v.State.Fleet.Layout
-	switch {
-	case !v.State.Settings.Bool("server-automation"):
+	if !v.State.Settings.Bool("server-automation") {
 		return l, errPaused
-	case l.Task.Running():
-		return l, operation.Refuse(topology.CodeBusy, "CODIS.SERVERS shows its progress, and CODIS.SERVER CANCEL stops it", "a %s is in progress", l.Task.Kind)
+	}
+	if err := v.State.CheckStart(kind.Activity()); err != nil {
+		return l, err
 	}
 	l.Task = topology.Task{ID: v.State.Epoch, Kind: kind, State: topology.JobRunning, PriorReplicas: l.Replicas}
 	return l, nil

@@ -100,6 +100,8 @@ func (t *term) detach(ctx context.Context, v View, m topology.ManagedServer) err
 	replicas := min(max(s.Fleet.Replicas, int(s.Settings.Int("durability-replicas"))), len(g.Local().Servers)-2)
 	if v.orphaned(m) && v.Condition(m) == plan.Unavailable || g.Remote(m.Addr) {
 		replicas = 0 // the server could not take over in a failover, so detaching it costs no redundancy
+	} else if v.removed(m.Node) {
+		replicas = s.Settings.Int("durability-replicas")
 	}
 	verdict := failover.Assess(ctx, s, g.ID, failover.Step{Action: failover.StepDetach, Addr: m.Addr, Replicas: replicas, Durable: true}, v.Health)
 	if verdict.Refusal != nil {

@@ -3,6 +3,7 @@ package fleet
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"codis/admin/internal/warning"
@@ -73,11 +74,20 @@ func (v View) serverProblems(m topology.ManagedServer) (list []warning.Problem) 
 			Cause:  fmt.Sprintf("server %s on node %s: %s", m.Addr, m.Node, problem),
 			Remedy: warning.Advise("its node retries automatically; if this persists, see the log in servers/%s on that machine", m.ID)})
 	}
+	if _, checked := v.Reports[m.Node].Servers[m.ID]; checked && v.runsElsewhere(m) && v.Health[m.Addr].State.Alive() {
+		list = append(list, warning.Problem{Level: warning.LevelDegraded, Code: "node-cloned", Subject: warning.Node(m.Node), Group: m.Group,
+			Cause:  fmt.Sprintf("node %s runs on %s with a copy of its directory, while its server %s still responds", m.Node, v.Reports[m.Node].Host, m.Addr),
+			Remedy: warning.Advise("stop the copy before that server stops, and start the original node")})
+	}
 	if v.State.Groups[m.Group].Master == m.Addr && v.orphaned(m) && v.checkLost(m.Group) == nil {
+		commands := []warning.Command{warning.Cmd("CODIS.SERVER", "RECREATE", m.Group, "FORCE")}
+		if task := v.State.Fleet.Task; task.Running() && task.Kind != topology.TaskRecreate { // it would wait for this group forever
+			commands = slices.Insert(commands, 0, warning.Cmd("CODIS.SERVER", "CANCEL"))
+		}
 		list = append(list, warning.Problem{Level: warning.LevelCritical, Code: "group-lost", Subject: warning.Group(m.Group), Group: m.Group,
 			Cause: fmt.Sprintf("all servers of group %d have lost their data", m.Group),
 			Remedy: warning.Advise("restore their directories").
-				Or("if no copy exists and you accept losing every key of the group", warning.Cmd("CODIS.SERVER", "RECREATE", m.Group, "FORCE"))})
+				Or("if no copy exists and you accept losing every key of the group", commands...)})
 	}
 	return list
 }

@@ -214,31 +214,3 @@ func (n *Node) masterHas(ctx context.Context, o failover.Overwrite) bool {
 	}
 	return false
 }
-
-// journalReports returns the journal status of this node and of the nodes that report to it, by node ID.
-func (n *Node) journalReports() map[string]journal.Status {
-	all := map[string]journal.Status{}
-	for id, r := range n.received.read(n.store.Reports()) {
-		r.Journal.Copies = r.Kept
-		all[id] = r.Journal
-	}
-	all[n.store.ID()] = n.journalReport()
-	return all
-}
-
-// journalReport returns the part of the journal's status that warnings need.
-func (n *Node) journalReport() journal.Status {
-	if store := n.journal.Load(); store != nil {
-		s := store.Status()
-		return journal.Status{Copies: s.Copies, Problem: s.Problem, Shortened: s.Shortened}
-	}
-	return journal.Status{}
-}
-
-func (n *Node) keptCounts() map[string]int {
-	counts := map[string]int{}
-	for id, status := range n.journalReports() {
-		counts[id] = status.Copies
-	}
-	return counts
-}

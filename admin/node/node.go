@@ -251,9 +251,9 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a.Store, a.Mover, a.Promoter, a.Fleet = n.store, n.mover, n.promoter, n.fleet
 	a.Health, a.Figures, a.Reports, a.Usage = n.health, n.Stats, n.reports, n.usage
 	a.Affinities, a.ForgetAffinities = n.affinities, n.forgetAffinities
-	a.PeerSecret, a.TLSErrors, a.ReloadErrors, a.Logger = n.store.HasSecret(), n.tlsErrors, n.reloadErrors, n.log
+	a.PeerSecret, a.NodeReports, a.Logger = n.store.HasSecret(), n.nodeReports, n.log
 	a.Secrets, a.TakeOver = n.secretSources(), n.store.TakeOver
-	a.Safety = admin.Safety{Resync: n.promoter.Resync, Kept: n.keptCopies, DeleteKept: n.deleteKept, KeptCounts: n.keptCounts, Journals: n.journals, JournalReports: n.journalReports}
+	a.Safety = admin.Safety{Resync: n.promoter.Resync, Kept: n.keptCopies, DeleteKept: n.deleteKept, Journals: n.journals}
 	a.Safety.Locate, a.Safety.Load = n.locate, n.load
 	a.Safety.Assess = func(ctx context.Context, group int, step failover.Step) failover.Assessment {
 		return failover.Assess(ctx, n.store.State(), group, step, n.prober.Snapshot())
@@ -421,7 +421,7 @@ func healthForRouter(s *topology.State, seen map[string]probe.Health) map[string
 			if server.Addr == g.Master {
 				health[server.Addr] = router.Health{Usable: h.State == probe.StateUp, OutputLimit: h.OutputLimit}
 			} else {
-				health[server.Addr] = router.Health{Usable: h.FreshReplica(g.Master, maxLag) && !stopping[server.Addr], Diverged: h.Diverged(g), Announced: announced[server.Addr], OutputLimit: h.OutputLimit}
+				health[server.Addr] = router.Health{Usable: h.FreshReplica(g.Master, maxLag) && h.RunID == server.RunID && !stopping[server.Addr], Diverged: h.Diverged(g), Announced: announced[server.Addr], OutputLimit: h.OutputLimit}
 			}
 		}
 	}

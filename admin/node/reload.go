@@ -59,15 +59,6 @@ func (n *Node) reloadError() string {
 }
 
 // reloadErrors returns the reload errors by node ID, for this node and the nodes that report to it.
-func (n *Node) reloadErrors() map[string]string {
-	all := map[string]string{}
-	for id, r := range n.received.read(n.store.Reports()) {
-		all[id] = r.ReloadError
-	}
-	all[n.store.ID()] = n.reloadError()
-	return all
-}
-
 func (n *Node) registerReloadMetric(context.Context, *config.Ports) error {
 	return n.metrics.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "codis_config_last_reload_successful", Help: "0 if the last configuration reload failed, otherwise 1.",

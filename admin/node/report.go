@@ -29,19 +29,11 @@ type report struct {
 	// Accounts holds this node's counts of acknowledged writes. It is set only while the leader needs them to bound the write loss
 	// of a failover.
 	Accounts *failover.Accounts `json:"accounts,omitempty"`
-	// TLSError and LastReply are the results of tlsError and lastReply.
-	TLSError  string         `json:"tls_error,omitempty"`
+	// LastReply is the result of lastReply.
 	LastReply *time.Duration `json:"last_reply,omitempty"`
-	// ReloadError is the cause if the node's last reload failed.
-	ReloadError string `json:"reload_error,omitempty"`
 	// Servers is nil unless the node runs managed servers.
 	Servers *supervisor.Report `json:"servers,omitempty"`
-	// Outdated is the result of outdatedOptions.
-	Outdated []string `json:"outdated,omitempty"`
-	// Kept is the number of kept copies on the node.
-	Kept int `json:"kept,omitempty"`
-	// Journal is the result of journalReport.
-	Journal journal.Status `json:"journal,omitzero"`
+	admin.NodeReport
 }
 
 // reportCache caches decoded reports. The leader reads them several times per second, but each changes only once per second.
@@ -78,14 +70,33 @@ func (r *reportCache) read(texts map[string][]byte) map[string]report {
 func (n *Node) report() []byte {
 	stats := n.Stats()
 	text, err := json.Marshal(report{
-		Stats: &stats, Down: n.unreachableServers(), Accounts: n.accounts(), TLSError: n.tlsError(), LastReply: n.lastReply(),
-		ReloadError: n.reloadError(), Servers: n.serverReport(), Kept: n.journalReport().Copies, Journal: n.journalReport(), Outdated: n.outdatedOptions(),
+		Stats: &stats, Down: n.unreachableServers(), Accounts: n.accounts(), LastReply: n.lastReply(), Servers: n.serverReport(), NodeReport: n.problems(),
 	})
 	if err != nil {
 		n.log.Error("cannot encode the status report", "error", err) // not expected: the report holds only plain values
 		return nil
 	}
 	return text
+}
+
+// problems returns what only this node can see. To report another problem, add a field here and in package warning.
+func (n *Node) problems() admin.NodeReport {
+	r := admin.NodeReport{TLSError: n.tlsError(), ReloadError: n.reloadError(), Outdated: n.outdatedOptions()}
+	if n.serving.Load() { // the store and the journal are open
+		j := n.journal.Load().Status()
+		r.Kept, r.Journal, r.Cloned = j.Copies, journal.Status{Problem: j.Problem, Shortened: j.Shortened}, n.store.Status().Cloned
+	}
+	return r
+}
+
+// nodeReports returns the problems of this node and of the nodes that report to it, by node ID.
+func (n *Node) nodeReports() map[string]admin.NodeReport {
+	all := map[string]admin.NodeReport{}
+	for id, r := range n.received.read(n.store.Reports()) {
+		all[id] = r.NodeReport
+	}
+	all[n.store.ID()] = n.problems()
+	return all
 }
 
 // accounts returns this node's counts of the writes that replaced masters acknowledged.
@@ -251,6 +262,7 @@ func (n *Node) startFailover(context.Context, *config.Ports) error {
 	// Report a down server to the leader immediately instead of at the next lease renewal.
 	ctx, cancel := context.WithCancel(n.ctx)
 	var watch sync.WaitGroup
+	watch.Go(func() { repeat(ctx, func() { n.checkSuccessor(ctx) }) })
 	watch.Go(func() { n.prober.WatchDown(ctx, n.probeTimeouts, n.store.RenewNow) })
 	n.onStop("the server monitor", func(context.Context) error {
 		cancel()

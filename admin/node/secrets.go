@@ -46,7 +46,7 @@ func dashboardPasswords(cfg config.Config) (current, old string) {
 }
 
 func (n *Node) secretSources() admin.SecretSources {
-	return admin.SecretSources{Rotator: n.rotator, NextClusterSecret: n.store.NextSecret, Outdated: n.outdatedOfAll, Nodes: n.secretsOfAll}
+	return admin.SecretSources{Rotator: n.rotator, NextClusterSecret: n.store.NextSecret, Nodes: n.secretsOfAll}
 }
 
 // secretRetired reports whether the operator has configured a cluster secret that a rotation has replaced.
@@ -74,15 +74,6 @@ func (n *Node) outdatedOptions() (names []string) {
 }
 
 // outdatedOfAll returns this node's outdatedOptions and, on the leader, those that the others have reported.
-func (n *Node) outdatedOfAll() map[string][]string {
-	all := map[string][]string{}
-	for id, r := range n.received.read(n.store.Reports()) {
-		all[id] = r.Outdated
-	}
-	all[n.store.ID()] = n.outdatedOptions()
-	return all
-}
-
 func (n *Node) secretsOfAll(ctx context.Context) (all []admin.NodeSecrets) {
 	ctx, cancel := context.WithTimeout(ctx, secretsTimeout)
 	defer cancel()

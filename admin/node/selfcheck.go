@@ -60,16 +60,6 @@ func (n *Node) tlsError() string {
 	return ""
 }
 
-// tlsErrors returns the backend TLS errors by node ID, for this node and the nodes that report to it.
-func (n *Node) tlsErrors() map[string]string {
-	all := map[string]string{}
-	for id, r := range n.received.read(n.store.Reports()) {
-		all[id] = r.TLSError
-	}
-	all[n.store.ID()] = n.tlsError()
-	return all
-}
-
 // lastReply returns the time since any server last served a probe from this node, or nil if no server is reachable.
 func (n *Node) lastReply() (age *time.Duration) {
 	if n.proxy() == nil {

@@ -10,6 +10,8 @@ import (
 
 	"codis/admin/config"
 	"codis/admin/internal/warning"
+	"codis/migrate/failover"
+	"codis/raftstore/topology"
 )
 
 var standbyLagDesc = prometheus.NewDesc("codis_standby_lag_seconds",
@@ -32,4 +34,12 @@ func (n *Node) registerSiteMetrics(context.Context, *config.Ports) error {
 			ch <- prometheus.MustNewConstMetric(standbyLagDesc, prometheus.GaugeValue, lag, s.Sites.Standby, strconv.Itoa(c.Group))
 		}
 	}))
+}
+
+// checkSuccessor stops this site if a probe shows that another one has taken over. The peer port, which would tell, may be blocked.
+func (n *Node) checkSuccessor(ctx context.Context) {
+	s := n.store.State()
+	if evidence := failover.FindSuccessor(s, n.prober.Snapshot()); evidence != nil {
+		_, _ = n.store.Propose(ctx, topology.Command{Who: "node " + n.store.ID(), Body: *evidence}) // the next check retries
+	}
 }

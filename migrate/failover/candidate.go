@@ -192,21 +192,6 @@ func (why transientError) Error() string { return string(why) }
 // commands sent to replicas.
 const slack = 512
 
-// better reports whether m is a better candidate than n, given that both are eligible. The higher common offset wins, because it
-// covers more acknowledged writes. Ties go to a server within its maxmemory, then to the lower replica-priority.
-func (m member) better(n member, r criteria) bool {
-	if a, b := m.commonOffset(r), n.commonOffset(r); a != b {
-		return a > b
-	}
-	if a, b := m.overLimit(), n.overLimit(); a != b {
-		return b
-	}
-	if m.Priority != n.Priority {
-		return m.Priority < n.Priority
-	}
-	return m.addr < n.addr
-}
-
 // commonOffset returns the offset up to which the server has the master's stream. Offsets continue across a promotion, so those of
 // the previous master's stream are comparable.
 func (m member) commonOffset(r criteria) int64 {
@@ -243,7 +228,7 @@ func choose(g topology.Group, members []member, r criteria) (choice, bool) {
 			refused = append(refused, fmt.Sprintf("%s: %v", m.addr, err))
 			continue
 		}
-		if !found || m.better(best.member, r) {
+		if !found || m.rank(r).compare(best.rank(r)) > 0 {
 			best.member, found = m, true
 		}
 	}

@@ -136,10 +136,13 @@ func (gd guard) whyNot(g topology.Group) string {
 
 // guarded plans the maintenance of the restart guard, and raises a notice if the guard is unavailable.
 func (d *decision) guarded() {
-	if len(d.g.Servers) < 2 || d.recorded.RunID == "" {
+	if d.master.At.After(d.o.since) && d.reportStrangers() {
+		d.add(action{step: stepEvict, addr: d.g.Master})
+	} else if len(d.g.Servers) > 1 && d.recorded.RunID != "" {
+		d.add(action{step: stepGuard, addr: d.g.Master})
+	} else {
 		return
 	}
-	d.add(action{step: stepGuard, addr: d.g.Master})
 	if why := d.o.guard.whyNot(d.g); why != "" {
 		d.raise(Alarm{Code: "restart-unguarded", Notice: true, Advice: "see the restart-guard setting for the requirements",
 			Text: "its replicas are not protected from synchronizing with a master that restarts empty: " + why})

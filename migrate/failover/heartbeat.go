@@ -130,7 +130,7 @@ func (r *reconciler) writeOnce(ctx context.Context, m *heartbeatWriter, s *topol
 	}
 	info := resp.ParseInfo(replies[0].Text())
 	stored, _ := redis.ReadReserved(replies[1]) // send has checked it
-	if info["run_id"] != recorded.RunID || info["role"] != "master" || info["master_replid"] != recorded.ReplID {
+	if m.verify(recorded, info); info["run_id"] != recorded.RunID || info["role"] != "master" || info["master_replid"] != recorded.ReplID {
 		return false, nil
 	}
 	if r.countSaves(g, replies[2]) {
@@ -249,6 +249,7 @@ func (m *heartbeatWriter) sampleReplicas(ctx context.Context, s *topology.State,
 			}
 			if replies, err := m.send(ctx, redis.TargetFor(s, g.ID, server.Addr), []string{"INFO"}); err == nil {
 				infos[server.Addr] = resp.ParseInfo(replies[0].Text())
+				m.verify(server, infos[server.Addr])
 			}
 		}
 	}
@@ -277,6 +278,14 @@ func (m *heartbeatWriter) send(ctx context.Context, t redis.Target, cmds ...[]st
 		}
 	}
 	return replies, nil
+}
+
+// verify closes a connection that has not reached the recorded process, because the address may lead to that process by now.
+func (m *heartbeatWriter) verify(recorded topology.Server, info resp.Info) {
+	if info["run_id"] != recorded.RunID {
+		m.conns[recorded.Addr].Close()
+		delete(m.conns, recorded.Addr)
+	}
 }
 
 // keepOnly closes the connections to servers that are not in the group.

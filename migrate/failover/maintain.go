@@ -183,21 +183,23 @@ func (d *decision) hasGroupData(h probe.Health) bool {
 		})
 }
 
-// offerPromotion extends an alarm with each replica's key count and with the command that promotes the replica with the most keys.
-// It skips replicas with foreign data, and empty replicas if the master had keys.
+// offerPromotion extends an alarm with each replica's key count and with the command that promotes the newest replica. It skips
+// replicas with foreign data, and empty replicas if the master had keys.
 func (d *decision) offerPromotion(condition string, a Alarm) Alarm {
-	best := probe.Health{Load: probe.Load{Keys: -1}}
+	var ranks []rank
+	rule := criteriaFor(d.s, d.g, d.o.seen, outage{now: d.o.now})
 	for _, other := range membersOf(d.g, d.o.seen) {
 		h := d.o.seen[other.addr]
 		if f := d.o.servers[other.addr].foreign; other.addr == d.g.Master || other.checkEligible(criteria{force: true}) != nil || f.runID != "" && f.runID == h.RunID {
 			continue
 		}
-		if a = a.WithEvidence(fmt.Sprintf("%s: %d keys", other.addr, h.Keys)); h.Keys > best.Keys {
-			best = h
+		a = a.WithEvidence(fmt.Sprintf("%s: %d keys", other.addr, h.Keys))
+		if h.Keys > 0 || h.Keys == 0 && d.master.Keys == 0 {
+			ranks = append(ranks, rankProbed(h, rule))
 		}
 	}
-	if best.Keys > 0 || best.Keys == 0 && d.master.Keys == 0 {
-		return a.WithChoice(condition, forceCommand("PROMOTE", d.g.ID, best.Addr))
+	if ranks == nil {
+		return a
 	}
-	return a
+	return a.WithChoice(condition, forceCommand("PROMOTE", d.g.ID, slices.MaxFunc(ranks, rank.compare).addr))
 }

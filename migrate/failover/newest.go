@@ -105,7 +105,7 @@ func (e evidence) newest() (dataCopy, bool) {
 	readable := slices.DeleteFunc(slices.Clone(e.copies), func(c dataCopy) bool {
 		return !c.readable() || e.strayed(c) || managed && c.addr != master.addr && e.eligible(c) != nil && master.at.Keys > 0 && !master.at.Damaged()
 	})
-	rank := func(c dataCopy) int {
+	preference := func(c dataCopy) int {
 		switch {
 		case c.at.Damaged():
 			return 2
@@ -116,7 +116,7 @@ func (e evidence) newest() (dataCopy, bool) {
 		}
 		return 3
 	}
-	slices.SortStableFunc(readable, func(a, b dataCopy) int { return cmp.Or(rank(a)-rank(b), a.Priority-b.Priority) })
+	slices.SortStableFunc(readable, func(a, b dataCopy) int { return cmp.Or(preference(a)-preference(b), a.Priority-b.Priority) })
 	for _, c := range readable {
 		mayBeNewer := func(other dataCopy) bool {
 			order, proven := compareCopies(c, other)
@@ -269,7 +269,7 @@ func (e evidence) alarm(v verdict) Alarm {
 		return a
 	}
 	copies := slices.DeleteFunc(slices.Clone(e.copies), func(c dataCopy) bool { return !c.readable() })
-	slices.SortStableFunc(copies, func(a, b dataCopy) int { return cmp.Compare(b.at.Keys, a.at.Keys) })
+	slices.SortStableFunc(copies, func(a, b dataCopy) int { return b.rank(e.rule).compare(a.rank(e.rule)) })
 	if newest, found := e.newest(); found {
 		copies = append([]dataCopy{newest}, slices.DeleteFunc(copies, func(c dataCopy) bool { return c.addr == newest.addr })...)
 	}

@@ -340,7 +340,9 @@ func (r *reconciler) follow(ctx context.Context, s *topology.State, a action, ru
 		a.login = new(r.login(ctx, s, g))
 	}
 	err = r.replicateFrom(ctx, c, g.ID, master, *a.login, g.Epoch)
-	if f := (*fenced)(nil); errors.As(err, &f) && (a.request != nil && r.isForeignEpoch(ctx, f.stored) || r.isTampered(ctx, c, f.stored)) {
+	if f := (*fenced)(nil); errors.As(err, &f) && g.Remote(a.addr) && s.IsSuccessorEpoch(f.stored) && !r.isTampered(ctx, c, f.stored) {
+		return fmt.Errorf("server %s belongs to a site that has taken over: %w", a.addr, err)
+	} else if errors.As(err, &f) && (a.request != nil && r.isForeignEpoch(ctx, f.stored) || r.isTampered(ctx, c, f.stored)) {
 		err = r.replicateFrom(ctx, c, g.ID, master, *a.login, f.stored)
 	} else if errors.As(err, &f) && r.isForeignEpoch(ctx, f.stored) {
 		r.noteOnce(ctx, a.addr, slog.LevelWarn, fmt.Sprintf(

@@ -33,6 +33,7 @@ func CopyAt(s *topology.State, g topology.Group, site string, seen map[string]pr
 		return SiteCopy{Addr: g.Master}
 	}
 	best, inSync := SiteCopy{Lag: -1, Why: "it has no server at this site"}, 0
+	rule := criteriaFor(s, g, seen, outage{now: now})
 	for _, server := range g.At(site) {
 		h, c := seen[server.Addr], SiteCopy{Addr: server.Addr, Lag: -1}
 		if topology.NormalizeLabel(h.Heartbeat.Origin) == s.Label(g.ID) && !h.Heartbeat.At.IsZero() {
@@ -51,7 +52,7 @@ func CopyAt(s *topology.State, g topology.Group, site string, seen map[string]pr
 		case h.LinkUp && h.Follows == g.Master && h.RunID == server.RunID:
 			inSync++
 		}
-		if best.Addr == "" || c.Why == "" && (best.Why != "" || c.Lag < best.Lag) {
+		if best.Addr == "" || c.Why == "" && (best.Why != "" || rankProbed(h, rule).compare(rankProbed(seen[best.Addr], rule)) > 0) {
 			best = c
 		}
 	}
@@ -190,14 +191,8 @@ func newestCopy(v *survey, addrs []string) (dataCopy, error) {
 	if copies == nil {
 		return dataCopy{}, errors.New("no server at the primary site has its data")
 	}
-	rank := func(c dataCopy) []int64 {
-		h, intact := cmp.Or(c.at.Heartbeat, &position.Heartbeat{}), int64(1)
-		if c.diverged(criteria{diverged: v.g.Diverged}) {
-			intact = 0
-		}
-		return []int64{intact, int64(h.Epoch), h.Offset, c.at.Offset}
-	}
-	return slices.MaxFunc(copies, func(a, b dataCopy) int { return slices.Compare(rank(a), rank(b)) }), nil
+	rule := criteriaFor(v.s, v.g, nil, outage{now: time.Now()})
+	return slices.MaxFunc(copies, func(a, b dataCopy) int { return a.rank(rule).compare(b.rank(rule)) }), nil
 }
 
 func (r *reconciler) stopTransfer(ctx context.Context, a action) error {
@@ -209,4 +204,21 @@ func (r *reconciler) stopTransfer(ctx context.Context, a action) error {
 	}
 	defer c.Close()
 	return r.send(ctx, c, roleChange{epoch: a.epoch, follow: &redis.Target{Addr: nowhere}, confirm: r.unchanged(a)})
+}
+
+// FindSuccessor returns evidence that another site has taken over, or nil if there is none or the state has it already. A script could
+// forge the reserved keys of a master at the primary site, so those do not count. It is pure.
+func FindSuccessor(s *topology.State, seen map[string]probe.Health) *topology.Supersede {
+	if s.Sites.Primary == "" || s.Sites.Successor != nil || s.Format < topology.FencingFormat {
+		return nil
+	}
+	for _, g := range s.Groups {
+		for _, server := range g.Servers {
+			h := seen[server.Addr]
+			if (g.Remote(server.Addr) || server.Site != s.Sites.Primary) && h.Role == redis.RoleMaster && s.IsSuccessorEpoch(h.Promotion.Epoch) && topology.NormalizeLabel(h.Promotion.Label) == s.Label(g.ID) {
+				return &topology.Supersede{Server: server.Addr, Epoch: h.Promotion.Epoch}
+			}
+		}
+	}
+	return nil
 }

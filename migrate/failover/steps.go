@@ -51,6 +51,8 @@ const (
 	stepTakeOver
 	// stepAdopt keeps a master that has returned after a forced promotion.
 	stepAdopt
+	// stepEvict is stepGuard for a master with replicas that have left the group.
+	stepEvict
 )
 
 // steps describes every step. Each is idempotent, and checks the state again before it changes a server.
@@ -78,6 +80,7 @@ var steps = [...]struct {
 	stepHandOver:  {"switch over to the primary site", (*reconciler).handOverGroup},
 	stepTakeOver:  {"take over from a lost site", (*reconciler).takeOverGroup},
 	stepAdopt:     {"keep a returned master", (*reconciler).adoptMaster},
+	stepEvict:     {"disconnect former replicas", (*reconciler).evictStrangers},
 }
 
 // rest returns the delay after a successful step before the same action may run again.
@@ -85,7 +88,7 @@ func (s step) rest(c Config) time.Duration {
 	switch s {
 	case stepMaster, stepFollow:
 		return c.CareEvery
-	case stepHeartbeat, stepGuard: // aligned to the clock, so that all groups share one wakeup
+	case stepHeartbeat, stepGuard, stepEvict: // aligned to the clock, so that all groups share one wakeup
 		return period.Left(time.Now(), time.Second)
 	case stepNote, stepSuspend, stepRepair, stepIdentify, stepConnect:
 		return time.Second
@@ -132,7 +135,9 @@ func (a action) key() key {
 		return promotionKey
 	case stepMaster, stepFollow, stepForget, stepConnect:
 		return key{stepFollow, a.addr}
-	case stepHeartbeat, stepGuard, stepBound:
+	case stepGuard, stepEvict:
+		return key{step: stepGuard}
+	case stepHeartbeat, stepBound:
 		return key{step: a.step}
 	}
 	return key{a.step, a.addr}

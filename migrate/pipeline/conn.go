@@ -17,8 +17,8 @@ import (
 
 // Conn is a pipelined connection for one goroutine at a time. It is unusable after an error from Do.
 type Conn struct {
-	mu      sync.Mutex // held during a request, to exclude KeepAlive
-	partial bool       // Send has written an incomplete request
+	turn    chan struct{} // holds a value during a request, to exclude KeepAlive
+	partial bool          // Send has written an incomplete request
 	client  *resp.Client
 	stop    func() // stops the goroutine of KeepOpen
 
@@ -37,7 +37,7 @@ func Dial(ctx context.Context, o resp.ClientOptions) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Conn{client: client, db: o.DB}, nil
+	return &Conn{turn: make(chan struct{}, 1), client: client, db: o.DB}, nil
 }
 
 // Addr returns the address that was dialed.
@@ -73,11 +73,13 @@ func (c *Conn) KeepAlive(ctx context.Context) {
 			return
 		case <-ticker.C:
 		}
-		if c.mu.TryLock() {
+		select {
+		case c.turn <- struct{}{}:
 			if !c.partial {
 				_, _ = c.client.Exchange(ctx, resp.AppendCommandStrings(nil, "PING"), 1)
 			}
-			c.mu.Unlock()
+			<-c.turn
+		default:
 		}
 	}
 }
@@ -206,8 +208,8 @@ func (c *Conn) Send(ctx context.Context) error {
 }
 
 func (c *Conn) send(ctx context.Context, n int) ([][]byte, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.turn <- struct{}{}
+	defer func() { <-c.turn }()
 	c.partial = n == 0 && (c.partial || len(c.out) > 0)
 	replies, err := c.client.Exchange(ctx, c.out, n)
 	if c.out = c.out[:0]; cap(c.out) > keptBytes {

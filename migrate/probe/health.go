@@ -110,8 +110,10 @@ type Health struct {
 	Follows string
 	// LagBytes is a replica's lag in bytes of the replication stream, or LagUnknown. It is 0 for a master.
 	LagBytes int64
-	// Heartbeat is the last heartbeat that a replica was seen to have. It is zero unless Prober.ReadHeartbeats is on.
+	// Heartbeat is the last heartbeat that a replica was seen to have. It is read while the link is down, and with Prober.ReadHeartbeats.
 	Heartbeat Heartbeat
+	// Promotion is what a master's reserved keys say about its last promotion. It is zero unless Prober.ReadHeartbeats is on.
+	Promotion Promotion
 	// CertificateExpiry is when the certificate that the server last presented expires. It is zero without TLS.
 	CertificateExpiry time.Time
 	// CannotPersist reports that the server rejects writes with MISCONF.
@@ -129,6 +131,14 @@ type Heartbeat struct {
 	Origin string
 	Epoch  uint64
 	At     time.Time
+	// Offset is the master's replication offset at that time.
+	Offset int64
+}
+
+// Promotion holds the epoch of a master's last promotion or heartbeat, and the label of its data.
+type Promotion struct {
+	Epoch uint64
+	Label string
 }
 
 // Load holds a server's size and activity. Evicted, Hits, Misses and CPU are totals since its start.
@@ -229,6 +239,7 @@ type observation struct {
 	sentinels *int
 	// heartbeat is nil unless this probe has read it.
 	heartbeat *Heartbeat
+	promotion Promotion
 	// cannotPersist is nil unless this probe sent a PING.
 	cannotPersist *bool
 	// runID and capabilities are set only if this probe queried them.
@@ -298,7 +309,7 @@ func (h Health) after(o observation, downFailures int, timeouts Patience) Health
 	}
 	if o.replication != nil {
 		next.At, next.Replication, next.IP, next.Followers = o.sent(), *o.replication, o.ip, o.followers
-		next.CertificateExpiry = o.certificateExpiry
+		next.CertificateExpiry, next.Promotion = o.certificateExpiry, o.promotion
 		if next.State == StateUp && next.Syncing {
 			next.State = StateSyncing
 		}

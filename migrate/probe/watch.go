@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"net"
 	"os"
 	"strconv"
 	"syscall"
@@ -36,8 +37,11 @@ type watch struct {
 	probes  int // number of probes sent on conn
 	// uncounted reports that the key count has not been read on conn yet.
 	uncounted bool
-	// master reports whether the last probe found a master.
-	master bool
+	// master reports whether the last probe found a master, and unlinked whether it found a replica without a link.
+	master, unlinked bool
+	// dialed is when conn was opened, and runID is that of the last process that replied.
+	dialed time.Time
+	runID  string
 	// steady reports whether the last probe found the server up.
 	steady  bool
 	backoff time.Duration
@@ -65,7 +69,7 @@ func (w *watch) run(ctx context.Context) {
 			return
 		}
 		h := w.prober.report(w, o)
-		w.steady, w.master = h.State == StateUp, h.Role == redis.RoleMaster
+		w.steady, w.master, w.unlinked = h.State == StateUp, h.Role == redis.RoleMaster, h.Role == redis.RoleReplica && !h.LinkUp
 		if h.State != state {
 			w.log(ctx, h, state)
 			state = h.State
@@ -141,14 +145,31 @@ func (w *watch) attempt(ctx context.Context, timeout time.Duration) observation 
 	return o
 }
 
+// resolveEvery is how often a connection to a host name is replaced. After a change of DNS, it would lead to another server than
+// new connections do.
+const resolveEvery = 5 * time.Second
+
+func isName(addr string) bool {
+	host, _, _ := net.SplitHostPort(addr)
+	return net.ParseIP(host) == nil
+}
+
 func timedOut(err error) bool {
 	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 func (w *watch) try(ctx context.Context) observation {
+	resolving := w.conn != nil && time.Since(w.dialed) >= resolveEvery && isName(w.target.Addr)
+	if resolving {
+		w.disconnect()
+	}
 	if w.conn == nil {
 		if o, ok := w.dial(ctx); !ok {
 			return o
+		}
+		w.fresh, w.uncounted, w.dialed = true, true, time.Now()
+		if !resolving {
+			w.capable, w.probes = false, 0
 		}
 	}
 	q := w.queries()
@@ -178,6 +199,9 @@ func (w *watch) try(ctx context.Context) observation {
 	}
 	if o.load != nil {
 		o.load.Told = sent
+	}
+	if o.runID != "" && o.runID != w.runID {
+		w.capable, w.runID = false, o.runID
 	}
 	if o.state == StateUp && (!w.capable || w.probes%capabilitiesEvery == 0) {
 		caps, err := redis.AskCapabilities(ctx, w.conn)
@@ -216,7 +240,7 @@ func (w *watch) dial(ctx context.Context) (observation, bool) {
 		o.state, o.err = stateOf(w.target.Addr, err)
 		return o, false
 	}
-	w.conn, w.fresh, w.capable, w.uncounted, w.probes = c, true, false, true, 0
+	w.conn = c
 	return observation{}, true
 }
 
@@ -288,8 +312,11 @@ func (w *watch) queries() []query {
 	} else if !w.master {
 		q[0].args = []string{"INFO"} // Replication.Rejected needs the full INFO output
 	}
-	if !w.master && w.prober.heartbeats.Load() {
+	switch sites := w.prober.heartbeats.Load(); {
+	case !w.master && (sites || w.unlinked):
 		q = append(q, query{[]string{"GET", fence.HeartbeatKey}, (*observation).readHeartbeat})
+	case sites:
+		q = append(q, query{[]string{"MGET", fence.GroupKey, fence.HeartbeatKey}, (*observation).readPromotion})
 	}
 	if !w.steady || w.probes%fullProbeEvery == 0 {
 		q = append(q, query{[]string{"PING"}, (*observation).readPing})
@@ -362,7 +389,17 @@ func (o *observation) readHeartbeat(_ string, r resp.Reply) {
 	origin, _ := position.ParseLabel(r.Text())
 	o.heartbeat = &Heartbeat{Origin: origin}
 	if h := position.ParseHeartbeat(r.Text()); h != nil && h.At != 0 {
-		o.heartbeat = &Heartbeat{h.Origin, h.Epoch, time.UnixMilli(h.At)}
+		o.heartbeat = &Heartbeat{h.Origin, h.Epoch, time.UnixMilli(h.At), h.Offset}
+	}
+}
+
+func (o *observation) readPromotion(_ string, r resp.Reply) {
+	if len(r.Array) == 2 {
+		o.promotion.Epoch, _ = redis.ReadEpoch(r.Array[0])
+		o.promotion.Label, _ = position.ParseLabel(r.Array[1].Text())
+		if h := position.ParseHeartbeat(r.Array[1].Text()); h != nil {
+			o.promotion.Epoch = max(o.promotion.Epoch, h.Epoch)
+		}
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"reflect"
 	"strings"
 	"sync/atomic"
@@ -404,4 +405,19 @@ func TestProberReportsRenewedCertificate(t *testing.T) {
 	ca.Renew(t, files, setExpiry)
 	s.Do(t, "CONFIG", "SET", "tls-cert-file", files.Cert)
 	probetest.Wait(t, p, addr, "the renewed certificate", reported)
+}
+
+// TestProberFollowsAName changes where new connections to a host name lead, as a DNS update does.
+func TestProberFollowsAName(t *testing.T) {
+	t.Parallel()
+	old, current := resptest.StartRedis(t), resptest.StartRedis(t)
+	var to atomic.Pointer[resptest.Server]
+	to.Store(old)
+	name := resptest.StartScripted(t, resptest.Script{Greet: func(in net.Conn) bool { resptest.Forward(in, in, to.Load().Addr); return false }})
+	addr := strings.Replace(name.Addr, "127.0.0.1", "localhost", 1)
+	p := probetest.New(t, probetest.Quick(), redis.Target{Addr: addr})
+	probetest.WaitState(t, p, addr, probe.StateUp)
+	to.Store(current)
+	runID := resp.ParseInfo(current.Do(t, "INFO", "server"))["run_id"]
+	probetest.Wait(t, p, addr, "the other server", func(h probe.Health) bool { return h.RunID == runID })
 }

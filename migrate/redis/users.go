@@ -15,11 +15,7 @@ var monitoringCommands = []string{"info", "config", "config|get", "client", "cli
 // replicas, Sentinels, monitoring tools and the cluster's own connections.
 func Users(list string) (users []string) {
 	for line := range strings.Lines(list) {
-		fields := map[string]string{}
-		for field := range strings.FieldsSeq(line) {
-			name, value, _ := strings.Cut(field, "=")
-			fields[name] = value
-		}
+		fields := ClientFields(line)
 		switch command := strings.ToLower(fields["cmd"]); {
 		case strings.ContainsAny(fields["flags"], "SMO"), slices.Contains(monitoringCommands, command):
 		case strings.HasPrefix(fields["name"], "codis"), strings.HasPrefix(fields["name"], "sentinel-"):
@@ -29,6 +25,16 @@ func Users(list string) (users []string) {
 		}
 	}
 	return users
+}
+
+// ClientFields parses a line of CLIENT LIST output.
+func ClientFields(line string) map[string]string {
+	fields := map[string]string{}
+	for field := range strings.FieldsSeq(line) {
+		name, value, _ := strings.Cut(field, "=")
+		fields[name] = value
+	}
+	return fields
 }
 
 // AskUsers runs CLIENT LIST on a server and returns the result of Users.

@@ -160,7 +160,7 @@ func (l *Ledger) Record(now int64, r Renewal, member topology.Node) error {
 		a = &Account{}
 		l.accounts[r.Holder()] = a
 	}
-	if r.Starts > a.starts {
+	if r.Starts > a.starts || r.Run != a.run {
 		// A new process does not inherit its predecessor's acknowledgements.
 		a.starts, a.run, a.released, a.Acked = r.Starts, r.Run, false, 0
 	}
@@ -170,10 +170,10 @@ func (l *Ledger) Record(now int64, r Renewal, member topology.Node) error {
 }
 
 // RefusesCopy reports whether r must be refused because another process with the same directory takes precedence: it has a higher
-// Starts, or the same Starts and was seen first. The conflict is recorded for Copied.
+// Starts, or the same Starts and was seen first and has not shut down. The conflict is recorded for Copied.
 func (l *Ledger) RefusesCopy(now int64, r Renewal) bool {
 	a := l.accounts[r.Holder()]
-	if a == nil || r.Starts > a.starts || r.Starts == a.starts && r.Run == a.run {
+	if a == nil || r.Starts > a.starts || r.Starts == a.starts && (r.Run == a.run || a.released) {
 		return false
 	}
 	a.copied = max(now, 1)
@@ -204,7 +204,7 @@ func (l *Ledger) Grant(arrived int64, length time.Duration, r Renewal, member to
 		return ErrNotMember
 	}
 	a := l.accounts[r.Holder()]
-	if a == nil || a.starts != r.Starts || a.released {
+	if a == nil || a.starts != r.Starts || a.run != r.Run || a.released {
 		return ErrOldRun
 	}
 	if r.Disk != "" {

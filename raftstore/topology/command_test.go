@@ -16,6 +16,7 @@ func bodies() []Body {
 	moves := []SlotMove{{Start: 1, End: 2, From: 7, To: 8}}
 	return []Body{
 		ClusterInit{ClusterID: "c1", Node: node, Format: StateFormat}, NodeJoin{Node: node}, NodeAnnounce{Node: node},
+		Supersede{Server: "127.0.0.1:7001", Epoch: 2 * RecoveryGap}, FormerState{Cluster: "c0", Epoch: 9, Fingerprints: map[string]string{"user u": "f"}},
 		JournalPurge{}, RewindNote{Text: "t"}, FlushNote{At: 1, DB: new(2), Repeats: 3},
 		NodeRemove{ID: "n1"}, NodeSetVoter{ID: "n1", Voter: true, Reason: "r"}, FormatRaise{Format: StateFormat},
 		AffinitiesSet{Affinities: []Affinity{{Kind: AffinityScript, Keys: []KeyPrefix{{DB: 1, Prefix: "q:"}}, Scripts: []string{"f"}}}},

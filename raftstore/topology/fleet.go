@@ -252,7 +252,11 @@ func (b LayoutSet) apply(s *State, _ Command, index uint64) *Error {
 	if err := b.Layout.check(); err != nil {
 		return asRefusal(err)
 	}
-	if was, next := s.Fleet.Task, b.Layout.Task; was.Restoring() && (next.ID != was.ID || !next.Running()) {
+	was, next := s.Fleet.Task, b.Layout.Task
+	if refusal := s.checkStart(next.Kind.Activity()); refusal != nil && next.Running() && next.ID != was.ID && s.Format >= FencingFormat {
+		return refusal
+	}
+	if was.Restoring() && (next.ID != was.ID || !next.Running()) {
 		s.Fleet.discardRestore()
 	}
 	s.Fleet.Layout = b.Layout

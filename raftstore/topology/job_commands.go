@@ -55,7 +55,7 @@ func (s *State) addJob(j Job) {
 
 // checkMovable verifies that From serves every slot, that To exists, and that no other job includes the slots.
 func (s *State) checkMovable(moves []SlotMove) *Error {
-	if err := cmp.Or(checkMoves(moves), s.noRuleJob()); err != nil {
+	if err := cmp.Or(checkMoves(moves), s.checkStart(ActivityMigration)); err != nil {
 		return err
 	}
 	jobs := s.reserved()

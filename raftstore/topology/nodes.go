@@ -240,6 +240,10 @@ func Recover(s *State, r Recovery) (*State, error) {
 	}
 	next := s.clone()
 	next.ClusterID, next.Epoch = r.ClusterID, r.Epoch
+	next.Tokens = nil // the lost entries may have revoked them
+	if s.Format >= FencingFormat {
+		next.Recovered = recoveredFrom(s)
+	}
 	node.Voter = true
 	next.Nodes = map[string]Node{node.ID: node}
 	for id, g := range next.Groups {

@@ -19,7 +19,7 @@ type rebalance struct {
 }
 
 func newRebalance(s *State, weights map[int]int) (*rebalance, error) {
-	if err := s.noRuleJob(); err != nil {
+	if err := s.checkStart(ActivityMigration); err != nil {
 		return nil, err
 	}
 	r := &rebalance{ids: slices.Sorted(maps.Keys(s.Groups))}

@@ -139,11 +139,12 @@ func (b RotationBegin) apply(s *State, c Command, index uint64) *Error {
 	case r.Running():
 		r.Force = r.Force || b.Force
 		return nil
-	case b.Kind == SecretServers && s.Fleet.Task.Restoring():
-		return refuse(CodeBusy, "a restore is in progress, which uses the current password").hint("retry when it has finished")
+	case b.Kind == SecretServers && s.checkStart(ActivityRotation) != nil:
+		return s.checkStart(ActivityRotation)
 	case b.Kind == SecretServers && s.Fleet.Password == "":
 		return refuse(CodeNoServer, "the cluster has no managed servers").hint("change the password of external servers with CODIS.GROUP AUTH or backend-password")
 	}
+	s.renewCredential(b.Kind.Title())
 	*r = Rotation{Step: RotationAdding, Epoch: index, At: c.At, New: b.New, Force: b.Force}
 	if b.Kind == SecretServers {
 		r.Old = s.Fleet.Password

@@ -2,7 +2,6 @@ package topology
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 )
 
@@ -79,10 +78,8 @@ func (s *State) startRuleJob(j Job, c Command) *Error {
 	if n := s.Unassigned(); n > 0 {
 		return refuse(CodeBusy, "rules cannot change while %d slots are unassigned", n).hint("assign them first, for example with CODIS.ASSIGN AUTO")
 	}
-	for _, id := range slices.Sorted(maps.Keys(s.Jobs)) {
-		if state := s.Jobs[id].State; !state.Finished() {
-			return refuse(CodeBusy, "rules cannot change while job %d is %s", id, state).awaitJob(id)
-		}
+	if refusal := s.checkStart(ActivityRule); refusal != nil {
+		return refusal
 	}
 	j.Moves, j.Who, j.CreatedAt = s.ruleMoves(j), clip(c.Who), c.At
 	s.addJob(j)
@@ -98,13 +95,6 @@ func (s *State) RuleJob() (Job, bool) {
 		}
 	}
 	return Job{}, false
-}
-
-func (s *State) noRuleJob() *Error {
-	if j, ok := s.RuleJob(); ok {
-		return refuse(CodeBusy, "slots cannot migrate while job %d changes co-location rule %s", j.ID, j.Rule).awaitJob(j.ID)
-	}
-	return nil
 }
 
 // ruleMoves returns the slot ranges of the groups for which a rule job has not yet completed its cutover.

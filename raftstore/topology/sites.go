@@ -35,6 +35,9 @@ type Sites struct {
 	// FormerQuorum is the number of their voters that could elect a leader.
 	Former       []Node `json:"former,omitempty"`
 	FormerQuorum int    `json:"former_quorum,omitempty"`
+	// Successor is the evidence that another site has taken over, or nil. Epochs up to Dismissed are no such evidence.
+	Successor *Supersede `json:"successor,omitempty"`
+	Dismissed uint64     `json:"dismissed,omitempty"`
 }
 
 // SiteNames returns the primary site, followed by the other sites that have a role, a node or a server.
@@ -323,11 +326,15 @@ func (b SitePromote) apply(s *State, c Command, index uint64) *Error {
 	if b.Site == "" || len(s.NodesAt(b.Site)) == 0 {
 		return noSite(b.Site)
 	}
+	if refusal := s.checkStart(ActivitySitePromotion); refusal != nil && !b.Force && b.Site != s.Sites.Primary && s.Format >= FencingFormat {
+		return refusal
+	}
 	if b.Site != s.Sites.Primary {
 		s.Sites.Primary, s.Sites.Standby, s.Sites.Forced, s.Sites.ForcedAt = b.Site, s.Sites.Primary, 0, 0
 	}
 	if b.Force {
 		s.Sites.Forced, s.Sites.ForcedAt = index, cmp.Or(s.Sites.ForcedAt, c.At)
+		s.Sites.dismissSuccessor()
 		s.abandonOtherSites(c, index)
 	}
 	return nil

@@ -1,6 +1,9 @@
 package topology
 
-import "testing"
+import (
+	"errors"
+	"testing"
+)
 
 func TestSecondTakeoverStillAwaitsTheOldSite(t *testing.T) {
 	s := managedPair(t)
@@ -28,4 +31,16 @@ func TestTakeoverKeepsTheDirectoryOfAServerThatWasSynchronizing(t *testing.T) {
 	if m, _ := s.Fleet.Server("b"); !m.Keep {
 		t.Errorf("got %+v, want its directory to be kept", m)
 	}
+}
+
+func TestPlannedPromotionIsRefusedWhenApplied(t *testing.T) {
+	s := mustApply(t, managedPair(t), NodeJoin{Node: Node{ID: "w1", Incarnation: "i", Addr: "w:1", PeerAddr: "w:2", Site: "west"}})
+	s = mustApply(t, s, SiteStandby{Site: "west"})
+	l := s.Fleet.Layout
+	l.Task = Task{ID: s.Epoch, Kind: TaskScale, State: JobRunning}
+	s = mustApply(t, s, LayoutSet{Layout: l})
+	if _, outcome := Apply(s, s.Epoch+1, Command{Body: SitePromote{Site: "west"}}); !errors.Is(outcome.Err(), &Error{Code: CodeBusy}) {
+		t.Errorf("got %v, want a refusal because of the scale", outcome.Err())
+	}
+	mustApply(t, s, SitePromote{Site: "west", Force: true})
 }

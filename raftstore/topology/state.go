@@ -42,6 +42,8 @@ type State struct {
 	Sites Sites `json:"sites,omitzero"`
 	// Rotations holds the generated cluster secret, and the progress of replacing a secret.
 	Rotations Rotations `json:"rotations,omitzero"`
+	// Recovered is nil unless the cluster was recovered.
+	Recovered *Recovered `json:"recovered,omitempty"`
 	// Backup is the last verified backup.
 	Backup Backup `json:"backup,omitzero"`
 	// Journal describes the history that nodes keep of their managed servers.

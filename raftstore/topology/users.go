@@ -63,5 +63,6 @@ func (b UserSet) apply(s *State, _ Command, _ uint64) *Error {
 		delete(users, b.Name)
 	}
 	s.Users = users
+	s.renewCredential(UserPrefix + b.Name)
 	return nil
 }

@@ -114,7 +114,9 @@ func (p *planner) group(g *Group) {
 	mustMove := master != nil && (master.Leaving || p.drained(*master))
 	missing := p.size(g) - g.count(staying)
 	started := g.find(func(s Server) bool { return s.State == Started })
-	lost := g.find(func(s Server) bool { return s.Machine == NoMachine && s.State == Unavailable })
+	lost := g.find(func(s Server) bool {
+		return s.Machine == NoMachine && (s.State == Unavailable || s.ID != g.Master && p.cannotReplace(g))
+	})
 	// A former master may be unable to sync until it runs the new version too.
 	unready := g.find(func(s Server) bool { return staying(s) && s.State != Ready && !(s.Outdated && s.State == Behind) })
 	switch {
@@ -138,6 +140,13 @@ func (p *planner) group(g *Group) {
 	default:
 		p.shrink(g, -missing)
 	}
+}
+
+// cannotReplace reports whether a group must give up the running replica of a removed node: no machine has room for another one,
+// and writes do not need it.
+func (p *planner) cannotReplace(g *Group) bool {
+	ready := g.count(func(s Server) bool { return s.Machine != NoMachine && s.State == Ready })
+	return g.count(func(s Server) bool { return s.State < Ready }) == 0 && (g.remote || ready > p.Durability) && p.place(g) == NoMachine
 }
 
 func (p *planner) wait(g *Group, s *Server) {

@@ -30,8 +30,8 @@ func (c Config) redisConf(s *topology.State, m topology.ManagedServer, dir direc
 		{"replicaof", "127.0.0.1", "0"},
 		append([]string{"bind"}, strings.Fields(cmp.Or(c.Bind, "* -::*"))...),
 		{"replica-announce-ip", host},
-		{"replica-announce-port", port}, // otherwise a TLS server that replicates without TLS would announce port 0
-		{"requirepass", s.Fleet.Password},
+		{"replica-announce-port", port},         // otherwise a TLS server that replicates without TLS would announce port 0
+		{"requirepass", s.ServerPasswords()[0]}, // during a rotation, the old one: CONFIG GET shows it
 		{"dir", string(dir)},
 		{"pidfile", dir.path(pidFile)},
 		{"logfile", dir.path(logFile)},

@@ -1,9 +1,12 @@
 package supervisor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
+	"strings"
+	"time"
 
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
@@ -42,7 +45,7 @@ func (v *server) login(ctx context.Context, s *topology.State, t redis.Target) (
 }
 
 // rotatePassword applies the current step of a rotation to the running process, and reports whether that must be retried. The
-// topology must be current, or the step could be undone. Redis keeps its authenticated connections.
+// topology must be current, or the step could be undone.
 func (v *server) rotatePassword(ctx context.Context, s *topology.State, m topology.ManagedServer) (retry bool) {
 	stamp := passwordStamp(s)
 	if stamp == v.passwords || v.PID == 0 {
@@ -77,22 +80,79 @@ func (v *server) setPasswords(ctx context.Context, s *topology.State, m topology
 	if _, err := c.Do(ctx, "ACL", "SETUSER", "default", "#"+acl.Hash(current)); err != nil {
 		return err
 	}
-	// Without the restart guard, a replica logs in to its master with this password.
-	replicaLogin, err := c.Do(ctx, "CONFIG", "GET", "masterauth")
-	if err == nil && len(replicaLogin.Array) == 2 && slices.Contains(known, replicaLogin.Array[1].Text()) {
-		_, err = c.Do(ctx, "CONFIG", "SET", "masterauth", current)
-	}
-	if err != nil {
-		return err
-	}
 	if err := v.dir.write(loginFile, current); err != nil {
 		return err
 	}
-	if !s.Rotations.Servers.Overlaps() { // keeps the retired password out of CONFIG GET and CONFIG REWRITE
-		if _, err := c.Do(ctx, "CONFIG", "SET", "requirepass", current); err != nil {
-			return err
+	accept := append([]string{"ACL", "SETUSER", "default"}, passwordRules(s)...)
+	if _, err := c.Do(ctx, accept...); err != nil || s.Rotations.Servers.Overlaps() {
+		return err
+	}
+	shown, err := c.Do(ctx, "CONFIG", "GET", "requirepass")
+	if err != nil || len(shown.Array) != 2 || HasRetired(shown.Array[1].Text(), current) {
+		return err
+	}
+	if err := closeForeign(ctx, c, s, s.Groups[m.Group]); err != nil {
+		return err
+	}
+	// Setting requirepass also replaces the user's passwords.
+	change := [][]string{{"MULTI"}, {"CONFIG", "SET", "requirepass", acl.Hash(current)}, accept}
+	// Without the restart guard, a replica logs in to its master with the server password.
+	login, err := c.Do(ctx, "CONFIG", "GET", "masterauth")
+	if err != nil {
+		return err
+	} else if len(login.Array) == 2 && slices.Contains(known, login.Array[1].Text()) {
+		change = append(change, []string{"CONFIG", "SET", "masterauth", current})
+	}
+	replies, err := c.Pipeline(ctx, append(change, []string{"EXEC"})...)
+	for _, reply := range replies {
+		err = cmp.Or(err, reply.Err())
+	}
+	return err
+}
+
+// namingTime is how long a node's new connection may take to set its name.
+const namingTime = 250 * time.Millisecond
+
+// closeForeign closes the default user's connections that do not belong to the cluster, since they may have logged in with a retired
+// password. It closes replication links only if one of them leads outside the group, because it cannot tell them apart.
+func closeForeign(ctx context.Context, c *resp.Client, s *topology.State, g topology.Group) error {
+	before, err := c.Do(ctx, "CLIENT", "LIST")
+	if err != nil {
+		return err
+	}
+	time.Sleep(namingTime)
+	replies, err := c.Pipeline(ctx, []string{"CLIENT", "LIST"}, []string{"INFO", "replication"})
+	if err != nil {
+		return err
+	}
+	strangers := slices.ContainsFunc(redis.ParseFacts("", resp.ParseInfo(replies[1].Text())).Followers, func(addr string) bool {
+		return !strings.HasSuffix(addr, ":0") && !slices.ContainsFunc(g.Servers, func(v topology.Server) bool { return v.Addr == addr })
+	})
+	var kills [][]string
+	for line := range strings.Lines(replies[0].Text()) {
+		client := redis.ClientFields(line)
+		old, link := strings.Contains("\n"+before.Text(), "\nid="+client["id"]+" "), strings.Contains(client["flags"], "S")
+		if old && client["user"] == "default" && !strings.Contains(client["flags"], "M") && (strangers || !link) && !belongs(s, client["name"]) {
+			kills = append(kills, []string{"CLIENT", "KILL", "ID", client["id"]})
 		}
 	}
-	_, err = c.Do(ctx, append([]string{"ACL", "SETUSER", "default"}, passwordRules(s)...)...)
-	return err
+	_, err = c.Pipeline(ctx, kills...)
+	return cmp.Or(err, replies[0].Err())
+}
+
+// belongs reports whether a connection's name is that of a member node's proxy, listener, probe or migration, or that of a tool.
+func belongs(s *topology.State, name string) bool {
+	kind, rest, _ := strings.Cut(name, ":")
+	for id := range s.Nodes {
+		if strings.HasPrefix(rest, id+"@") || strings.HasPrefix(rest, id+":") {
+			return kind == "codis" || kind == "listener" || kind == "codis-mover"
+		}
+	}
+	return name == redis.ClientName
+}
+
+// HasRetired reports whether a server's requirepass shows that it has completed the rotation to a password. A process that had an
+// earlier password gets only the hash, which keeps the password out of CONFIG GET.
+func HasRetired(requirepass, password string) bool {
+	return requirepass == password || requirepass == acl.Hash(password)
 }

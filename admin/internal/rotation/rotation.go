@@ -13,10 +13,12 @@ import (
 	"sync"
 	"time"
 
+	"codis/admin/fleet/supervisor"
 	"codis/admin/internal/operation"
 	"codis/migrate/redis"
 	"codis/raftstore"
 	"codis/raftstore/topology"
+	"codis/router/resp"
 )
 
 const (
@@ -184,7 +186,8 @@ func (r *Rotator) checkServers(ctx context.Context, s *topology.State) []Obstacl
 	}
 	owners := map[string]string{}
 	for _, m := range s.Fleet.Servers {
-		if m.Phase != topology.ServerRetired {
+		// A removed node changes no password. Its servers matter only while a group still needs them.
+		if m.Phase != topology.ServerRetired && (m.Phase == topology.ServerMember || s.Nodes[m.Node].ID != "" || s.Awaits(m.Node)) {
 			owners[m.Addr] = m.Node
 		}
 	}
@@ -196,25 +199,25 @@ func (r *Rotator) checkServers(ctx context.Context, s *topology.State) []Obstacl
 }
 
 func checkServer(ctx context.Context, s *topology.State, addr, node string) Obstacle {
-	login := func(password string) error {
-		c, err := redis.Dial(ctx, redis.NewTarget(s, addr, &topology.Credentials{Password: password}))
-		if err == nil {
-			c.Close()
-		}
-		return err
-	}
 	rotation, subject := s.Rotations.Servers, "server "+addr
-	err := login(rotation.New)
-	if errors.Is(err, redis.ErrAuth) {
+	c, err := redis.Dial(ctx, redis.NewTarget(s, addr, &topology.Credentials{Password: rotation.New}))
+	if errors.Is(err, redis.ErrAuth) && s.Nodes[node].ID == "" && !s.Awaits(node) {
+		return Obstacle{Subject: subject, Reason: fmt.Sprintf("its node %s was removed, and no other node has room for its replacement", node)}
+	} else if errors.Is(err, redis.ErrAuth) {
 		return Obstacle{Subject: subject, Reason: fmt.Sprintf("its node %s has not given it the new password", node)}
 	}
+	if err == nil {
+		defer c.Close()
+	}
 	if err == nil && !rotation.Overlaps() {
-		if err = login(rotation.Old); err == nil {
+		var replies []resp.Reply
+		replies, err = c.Pipeline(ctx, []string{"CONFIG", "GET", "requirepass"}, []string{"AUTH", rotation.Old})
+		if err == nil && (replies[1].Err() == nil || len(replies[0].Array) != 2 || !supervisor.HasRetired(replies[0].Array[1].Text(), rotation.New)) {
 			return Obstacle{Subject: subject, Reason: fmt.Sprintf("its node %s has not removed the old password", node)}
 		}
 	}
 	switch {
-	case err == nil, errors.Is(err, redis.ErrAuth):
+	case err == nil:
 		return Obstacle{}
 	case errors.Is(err, redis.ErrUnreachable):
 		return Obstacle{Subject: subject, Reason: "unreachable", Unreachable: true}

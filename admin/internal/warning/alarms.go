@@ -3,9 +3,7 @@ package warning
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
-	"time"
 
 	"codis/migrate/failover"
 	"codis/migrate/probe"
@@ -48,35 +46,6 @@ func alarmRemedy(a failover.Alarm) Remedy {
 		}
 	}
 	return r
-}
-
-// keptCopies reports the nodes that have kept copies.
-func (c *collector) keptCopies() {
-	for _, id := range slices.Sorted(maps.Keys(c.Kept)) {
-		if c.Kept[id] > 0 {
-			c.add(Problem{Level: LevelNotice, Code: "kept-copy", Subject: Node(id),
-				Cause:  fmt.Sprintf("node %s has kept the data of overwritten servers (copies: %d), which may include lost writes", id, c.Kept[id]),
-				Remedy: Advise("the manual's page kept shows how to get keys back; CODIS.KEPT lists the copies, which expire after %v", c.State.Settings.Duration("kept-copy-max-age"))})
-		}
-	}
-}
-
-// journals reports the nodes whose journal reaches much less far back than journal-max-age.
-func (c *collector) journals() {
-	maxAge := c.State.Settings.Duration("journal-max-age")
-	for _, id := range slices.Sorted(maps.Keys(c.Journals)) {
-		switch j := c.Journals[id]; {
-		case maxAge == 0:
-		case j.Problem != "":
-			c.add(Problem{Level: LevelNotice, Code: "journal-short", Subject: Node(id),
-				Cause:  fmt.Sprintf("node %s cannot keep a journal of its servers: %s", id, j.Problem),
-				Remedy: Advise("free disk space; the node's directories servers, journal and kept must be on one file system with hard links")})
-		case j.Shortened != 0:
-			c.add(Problem{Level: LevelNotice, Code: "journal-short", Subject: Node(id),
-				Cause:  fmt.Sprintf("the journal of node %s reaches back only to %s, although journal-max-age is %v", id, time.UnixMilli(j.Shortened).UTC().Format(time.RFC3339), maxAge),
-				Remedy: Advise("free disk space, raise kept-copy-max-bytes, or lower journal-max-age; CODIS.JOURNAL shows what each group has")})
-		}
-	}
 }
 
 // stopsMaster reports whether an alarm means that a group's master is not used, even if the server responds.

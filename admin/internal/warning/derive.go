@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"codis/admin/internal/journal"
 	"codis/migrate/failover"
 	"codis/migrate/probe"
 	"codis/raftstore"
@@ -38,8 +37,8 @@ type Observation struct {
 	Fleet []Warning
 	// Kept is the number of kept copies, by node ID.
 	Kept map[string]int
-	// Journals holds the status of each node's journal, by node ID.
-	Journals map[string]journal.Status
+	// Nodes holds the nodes' reports by ID. It supersedes TLSErrors, ReloadErrors, Kept and Secrets.Outdated.
+	Nodes map[string]NodeReport
 	// Secrets describes the rotations.
 	Secrets Secrets
 	// Held is the pause duration of each batch, by epoch.
@@ -52,8 +51,7 @@ func Derive(obs Observation) []Warning {
 	c.raft()
 	c.nodes()
 	c.leases()
-	c.backendTLS()
-	c.reloads()
+	c.nodeReports()
 	c.certificates()
 	c.protection()
 	c.secrets()
@@ -61,8 +59,6 @@ func Derive(obs Observation) []Warning {
 	c.slots()
 	c.groups()
 	c.alarms()
-	c.keptCopies()
-	c.journals()
 	for _, w := range obs.Fleet {
 		w.Machine = c.outages[w.Subject]
 		c.list = append(c.list, w)

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"codis/admin/internal/operation"
 	"codis/raftstore"
 	"codis/raftstore/topology"
 )
@@ -118,28 +117,6 @@ func (c *collector) protection() {
 			c.add(Problem{Level: LevelCritical, Code: "node-unprotected", Subject: Node(id),
 				Cause:  fmt.Sprintf("node %s (%s) lacks %s, so clients can bypass the authentication of the other nodes", id, n.Addr, missing),
 				Remedy: Advise("configure it like them, or start it with --allow-unprotected")})
-		}
-	}
-}
-
-// backendTLS warns about nodes whose TLS files for connecting to the Redis servers are unusable.
-func (c *collector) backendTLS() {
-	for _, id := range slices.Sorted(maps.Keys(c.TLSErrors)) {
-		if why := c.TLSErrors[id]; why != "" {
-			c.add(Problem{Level: LevelDegraded, Code: "backend-tls-files", Subject: Node(id),
-				Cause:    fmt.Sprintf("node %s cannot use its backend TLS files (%s)", id, operation.OneLine(why)),
-				Evidence: []string{"it keeps the last valid ones only until it restarts"}, Remedy: Advise("fix the files on that node")})
-		}
-	}
-}
-
-// reloads warns about nodes whose last reload failed.
-func (c *collector) reloads() {
-	for _, id := range slices.Sorted(maps.Keys(c.ReloadErrors)) {
-		if why := c.ReloadErrors[id]; why != "" {
-			c.add(Problem{Level: LevelDegraded, Code: "reload-failed", Subject: Node(id),
-				Cause:    fmt.Sprintf("node %s failed to reload its configuration (%s)", id, why),
-				Evidence: []string{"it keeps its previous passwords, and may fail to restart"}, Remedy: Advise("fix the cause on that node, and reload it again")})
 		}
 	}
 }

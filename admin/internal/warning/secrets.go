@@ -44,18 +44,26 @@ func (c *collector) secrets() {
 		}
 		c.add(p)
 	}
-	for _, id := range slices.Sorted(maps.Keys(c.Secrets.Outdated)) {
-		options := c.Secrets.Outdated[id]
-		if slices.Contains(options, RetiredSecret) && !c.State.Rotations.Cluster.Running() {
-			c.add(Problem{Level: LevelNotice, Code: "secret-retired", Subject: Node(id),
-				Cause:    fmt.Sprintf("the configuration of node %s names a retired cluster secret", id),
-				Evidence: []string{"it uses the one in its data directory, but could not rejoin after losing that directory"},
-				Remedy:   Advise("copy the file named secret from its data directory to its secret-file, and reload it")})
-		}
-		if old := slices.DeleteFunc(slices.Clone(options), func(name string) bool { return name == RetiredSecret }); len(old) > 0 {
-			c.add(Problem{Level: LevelNotice, Code: "old-password", Subject: Node(id),
-				Cause:  fmt.Sprintf("node %s still accepts its %s", id, strings.Join(old, " and ")),
-				Remedy: Advise("when CODIS.SECRETS shows no more use, remove it from the configuration and reload the node")})
+	c.undoneCredentials()
+}
+
+// undoneCredentials warns about the credentials that a recovery has brought back.
+func (c *collector) undoneCredentials() {
+	if c.State.Recovered == nil || len(c.State.Recovered.Undone) == 0 {
+		return
+	}
+	p := Problem{Level: LevelDegraded, Code: "credentials-rolled-back", Subject: Cluster(), Cause: "a recovery or forced promotion has brought back former credentials",
+		Remedy: Advise("repeat each change; to keep a user as it is, run CODIS.USER SET with only its name")}
+	for _, name := range slices.Sorted(maps.Keys(c.State.Recovered.Undone)) {
+		switch user, isUser := strings.CutPrefix(name, topology.UserPrefix); {
+		case !isUser:
+			kind := map[bool]topology.SecretKind{true: topology.SecretCluster, false: topology.SecretServers}[name == topology.SecretCluster.Title()]
+			p.Evidence, p.Remedy = append(p.Evidence, name+" had been rotated"), p.Remedy.Run(Cmd("CODIS.SECRET", "ROTATE", string(kind)))
+		case c.State.Recovered.Undone[name]:
+			p.Evidence, p.Remedy = append(p.Evidence, name+" had been deleted"), p.Remedy.Run(Cmd("CODIS.USER", "DELETE", user))
+		default:
+			p.Evidence = append(p.Evidence, name+" had been changed")
 		}
 	}
+	c.add(p)
 }

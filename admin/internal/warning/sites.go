@@ -64,6 +64,14 @@ const maxGroupsListed = 5
 // after the checks of nodes and servers.
 func (c *collector) sites() {
 	s, own := c.State, c.State.Nodes[c.Status.ID].Site
+	if successor := s.Sites.Successor; successor != nil { // the other problems' remedies would act on the successor's servers
+		c.list = nil
+		c.add(Problem{Level: LevelDown, Code: "site-superseded", Subject: Cluster(),
+			Cause: fmt.Sprintf("another site has taken over and promoted %s, so site %s has stopped serving", successor.Server, s.Sites.Primary),
+			Remedy: Advise("move the clients to that site, and restore the link between the peer ports, so that these nodes rejoin").
+				Or("if that site is permanently lost, and you accept losing its writes", Cmd("CODIS.SITE", "PROMOTE", s.Sites.Primary, "FORCE"))})
+		return
+	}
 	for _, site := range s.SiteNames() {
 		var former []string
 		for _, n := range s.Sites.Former {

@@ -14,6 +14,7 @@ import (
 	"codis/admin"
 	"codis/admin/fleet/supervisor"
 	"codis/admin/node/internal/nodetest"
+	"codis/testdata/lab"
 )
 
 func damage(t *testing.T, p *nodetest.Process, file string) {
@@ -203,4 +204,40 @@ func TestManagedDirectoryIsAdopted(t *testing.T) {
 	s.Nodes[spare].Start(t)
 	s.Await("the adoption", func(f admin.Fleet) bool { return len(nodetest.MachineOf(f, spare).Servers) == 1 })
 	s.VerifyIntact(before)
+}
+
+// TestCloneTakesNoServer starts an outdated copy of a node's directory at another address, while the original node is down and its
+// server runs.
+func TestCloneTakesNoServer(t *testing.T) {
+	t.Parallel()
+	s := nodetest.NewSite(t, 0, 0, 1)
+	addr, original := s.Nodes["n1"].Addr, s.Nodes["n3"]
+	nodetest.WaitResult(t, addr, "codis_voters:n1,n2,n3", "CODIS.INFO")
+	s.Run("scale --groups 1 --replicas 0")
+	before := s.Settled()
+	original.Stop(nodetest.Within(t, nodetest.Timeout))
+	twin := *original.Node
+	twin.Dir, twin.Flags = filepath.Join(t.TempDir(), "copy"), slices.Clone(twin.Flags)
+	nodetest.Must(t, exec.Command("cp", "-a", original.Dir, twin.Dir).Run())
+	t.Cleanup(func() { nodetest.Must(t, lab.PowerOff(&twin)) })
+	nodetest.FillKeys(t, addr, 300)
+
+	twin.SetHost("127.0.0.2")
+	nodetest.Must(t, twin.Launch())
+	nodetest.AwaitWarning(t, addr, "node-cloned", "n3", "still responds")
+	(&nodetest.Process{Node: &twin}).WaitLease(t)
+	twin.Stop(nodetest.Within(t, nodetest.Timeout))
+	original.Start(t)
+	original.WaitLease(t)
+	nodetest.WaitText(t, addr, "CODIS.NODES", original.Addr)
+	if got := nodetest.Retry(t, original.Addr, "DBSIZE").Int; got != 300 {
+		t.Errorf("got %d keys, want 300", got)
+	}
+	if got, want := nodetest.Attached(s.Settled().Machines...)[0], nodetest.Attached(before.Machines...)[0]; got.Addr != want.Addr || *got.PID != *want.PID {
+		t.Errorf("got server %+v, want %+v", got, want)
+	}
+
+	t.Log("a copy that is refused is reported too")
+	nodetest.Must(t, twin.Launch())
+	nodetest.AwaitWarning(t, addr, "node-cloned", "n3", "was refused")
 }

@@ -55,6 +55,8 @@ var remedyCases = []remedyCase{
 	{"group-lost", "every key", managedGroupLost},
 	{"automation-paused", "finished", automationPaused},
 	{"rotation-waiting", "stay down", rotationWaiting},
+	{"credentials-rolled-back", "", deletedUserRecovered},
+	{"site-superseded", "permanently lost", successorLost},
 	{"slots-unassigned", "", keysWithoutSlots},
 	{"slots-unassigned", "no server has keys", halfAssigned},
 	{"job-paused", "", jobPaused},

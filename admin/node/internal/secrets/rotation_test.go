@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"codis/raftstore"
 	"codis/raftstore/peer"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 	"codis/testdata/lab/ledger"
 )
 
@@ -124,7 +126,33 @@ func TestRotationKeepsClientState(t *testing.T) {
 		reply, err := blocked.Do(t.Context(), "BLPOP", "list", "0")
 		popped <- fmt.Sprint(reply.Strings(), err)
 	}()
+	var direct []*resp.Client
+	for _, v := range nodetest.Attached(before.Machines...) {
+		direct = append(direct, nodetest.Connect(t, resp.ClientOptions{Addr: v.Addr, Password: second}))
+	}
+	learned := make(chan string)
+	for _, c := range direct { // each reads the settings until it is closed
+		go func() {
+			var seen string
+			for reply, err := (resp.Reply{}), error(nil); err == nil; time.Sleep(5 * time.Millisecond) {
+				if reply, err = c.Do(t.Context(), "CONFIG", "GET", "*[er][pa][au][st][sh]"); !strings.Contains(seen, nodetest.Flat(reply)) {
+					seen += nodetest.Flat(reply)
+				}
+			}
+			learned <- seen
+		}()
+	}
 	s.Run("secret rotate servers")
+	for range direct {
+		select {
+		case seen := <-learned:
+			if !nodetest.ContainsAll(seen, []string{"requirepass", "masterauth"}) || strings.Contains(seen, s.Password()) {
+				t.Errorf("an old connection has read %s; the new password is %s", seen, s.Password())
+			}
+		case <-time.After(nodetest.Timeout):
+			t.Fatal("a connection with the old password is still open")
+		}
+	}
 	runScript()
 	runScript() // the first run would not notice that its connection was closed afterwards
 	nodetest.MustDo(t, watcher, "MULTI")
@@ -290,8 +318,12 @@ func TestRecoveryFromBeforeRotation(t *testing.T) {
 	s.Run("scale --groups 1 --replicas 1")
 	s.Fill()
 	before := s.Settled()
+	nodetest.Do(t, n1.Addr, "CODIS.USER", "SET", "former", "on", ">pw", "role:admin")
+	token := strings.TrimSpace(s.Run("node token"))
 	nodetest.WaitFor(t, "equal topologies", func() error { return nodetest.SameTopology(t, []string{n1.Addr, n2.Addr, stale.Addr}) })
+	nodetest.WaitText(t, stale.Addr, "CODIS.HISTORY", "token")
 	stale.Stop(nodetest.Within(t, nodetest.Timeout))
+	s.Run("user delete former")
 	s.Run("secret rotate cluster --force")
 	s.Run("secret rotate servers")
 	lost := s.Password()
@@ -306,4 +338,73 @@ func TestRecoveryFromBeforeRotation(t *testing.T) {
 	}
 	s.VerifyNotRestarted(before)
 	wantOnlyPassword(s, lost)
+
+	joiner := nodetest.NewProcess(t, nodetest.Binary(t), "n4", "--join", stale.Addr, "--token", token)
+	joiner.DeleteFlag("--secret")
+	joiner.Start(t)
+	nodetest.WantText(t, nodetest.WaitExit(t, joiner.Process), "token")
+	w := nodetest.AwaitWarning(t, n1.Addr, "credentials-rolled-back", "user former had been deleted", "cluster secret had been rotated", "server password had been rotated")
+	for _, command := range w.Remedy.Commands {
+		nodetest.Retry(t, n1.Addr, command...)
+	}
+	awaitStep(s, "cluster", "done")
+	awaitStep(s, "servers", "done")
+	if info := s.Run("info"); strings.Contains(info, "brought back") {
+		t.Error("the remedy has not resolved the problem")
+	}
+}
+
+// TestRemovedMachineGetsNoWrites removes a node that has a replica, in a cluster without room for another one.
+func TestRemovedMachineGetsNoWrites(t *testing.T) {
+	t.Parallel()
+	s := nodetest.NewSite(t, 1, 1, 1)
+	nodetest.WaitResult(t, s.Nodes["n1"].Addr, "codis_voters:n1,n2,n3", "CODIS.INFO")
+	s.Run("scale --groups 1 --replicas 2")
+	s.Fill()
+	f := s.Settled()
+	owner := nodetest.MasterNode(f, "n1", "n2", "n3")
+	addr, master := s.Nodes[owner].Addr, nodetest.MachineOf(f, owner).Servers[0].Addr
+	others := slices.DeleteFunc(f.Machines, func(m admin.Machine) bool { return m.Node == owner })
+	frozen := others[0].Servers[0]
+	awaitReplicas := func(n int) {
+		t.Helper()
+		nodetest.WaitFor(t, "the master's replicas", func() error {
+			return nodetest.Lacks(s.Direct(master, "INFO", "replication").Text(), fmt.Sprintf("connected_slaves:%d\r", n))
+		})
+	}
+
+	nodetest.Must(t, syscall.Kill(int(*frozen.PID), syscall.SIGSTOP))
+	t.Cleanup(func() { _ = syscall.Kill(int(*frozen.PID), syscall.SIGKILL) })
+	s.Nodes[others[0].Node].Kill()
+	s.Run("node remove --force " + others[0].Node)
+	nodetest.WaitText(t, addr, "CODIS.HISTORY", "disconnected former replicas", frozen.Addr)
+	s.Await("the leader to give up stopping it", func(f admin.Fleet) bool { return len(nodetest.MachineOf(f, others[0].Node).Servers) == 0 })
+	nodetest.Must(t, syscall.Kill(int(*frozen.PID), syscall.SIGCONT))
+	nodetest.WaitFor(t, "the former replica to be rejected", func() error {
+		if _, err := nodetest.Try(t, frozen.Addr, "PING"); errors.Is(err, syscall.ECONNREFUSED) { // it has read a pending SHUTDOWN
+			return nil
+		}
+		return nodetest.Lacks(nodetest.Flat(s.Direct(master, "ACL", "LOG")), "auth", "codis-replica")
+	})
+	awaitReplicas(1)
+
+	t.Log("a replica with the server password is reported, and disconnected by a rotation")
+	_, port, _ := strings.Cut(master, ":")
+	stranger := resptest.StartRedis(t, "--replicaof", "127.0.0.1", port, "--masterauth", s.Password())
+	nodetest.AwaitWarning(t, addr, "unknown-replica", stranger.Addr)
+	s.Run("secret rotate servers")
+	nodetest.WaitFor(t, "its link to close", func() error { return nodetest.Lacks(stranger.Do(t, "INFO", "replication"), "master_link_status:down") })
+	awaitReplicas(1)
+}
+
+func TestRotationDoesNotWaitForARemovedNode(t *testing.T) {
+	t.Parallel()
+	s := nodetest.NewSite(t, 1, 1, 1)
+	nodetest.WaitResult(t, s.Nodes["n1"].Addr, "codis_voters:n1,n2,n3", "CODIS.INFO")
+	s.Run("scale --groups 1 --replicas 2")
+	id := map[bool]string{true: "n2", false: "n3"}[nodetest.MasterNode(s.Settled(), "n3") == "n3"]
+	s.Nodes[id].Stop(nodetest.Within(t, nodetest.Timeout)) // its server keeps running
+	s.Run("node remove --force " + id)
+	s.Run("secret rotate servers")
+	nodetest.WantText(t, s.Run("history"), "detached", "rotation of the server password done")
 }

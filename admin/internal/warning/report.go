@@ -1,0 +1,90 @@
+package warning
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"codis/admin/internal/journal"
+	"codis/admin/internal/operation"
+)
+
+// NodeReport holds the problems that only a node itself can see. It sends them to the leader with each lease renewal.
+type NodeReport struct {
+	// TLSError is why the node's backend TLS files are unusable, and ReloadError why its last reload failed.
+	TLSError    string `json:"tls_error,omitempty"`
+	ReloadError string `json:"reload_error,omitempty"`
+	// Outdated lists the options that hold a retired or old secret.
+	Outdated []string `json:"outdated,omitempty"`
+	// Kept is the number of kept copies.
+	Kept    int            `json:"kept,omitempty"`
+	Journal journal.Status `json:"journal,omitzero"`
+	// Cloned is raftstore.Status.Cloned.
+	Cloned bool `json:"cloned,omitempty"`
+}
+
+// nodeReports warns about what the nodes report.
+func (c *collector) nodeReports() {
+	for _, id := range slices.Sorted(maps.Keys(c.Nodes)) {
+		c.nodeReport(id, c.Nodes[id])
+	}
+	for _, id := range slices.Sorted(maps.Keys(c.State.Nodes)) {
+		c.nodeReport(id, NodeReport{TLSError: c.TLSErrors[id], ReloadError: c.ReloadErrors[id], Outdated: c.Secrets.Outdated[id], Kept: c.Kept[id]})
+	}
+}
+
+func (c *collector) nodeReport(id string, r NodeReport) {
+	if r.TLSError != "" {
+		c.add(Problem{Level: LevelDegraded, Code: "backend-tls-files", Subject: Node(id),
+			Cause:    fmt.Sprintf("node %s cannot use its backend TLS files (%s)", id, operation.OneLine(r.TLSError)),
+			Evidence: []string{"it keeps the last valid ones only until it restarts"}, Remedy: Advise("fix the files on that node")})
+	}
+	if r.ReloadError != "" {
+		c.add(Problem{Level: LevelDegraded, Code: "reload-failed", Subject: Node(id),
+			Cause:    fmt.Sprintf("node %s failed to reload its configuration (%s)", id, r.ReloadError),
+			Evidence: []string{"it keeps its previous passwords, and may fail to restart"}, Remedy: Advise("fix the cause on that node, and reload it again")})
+	}
+	if r.Cloned {
+		c.add(Problem{Level: LevelNotice, Code: "node-cloned", Subject: Node(id),
+			Cause:  fmt.Sprintf("a second process was started with a copy of the directory of node %s, and was refused", id),
+			Remedy: Advise("stop the copy permanently, because it can take the node's place during a restart; the node's log has details")})
+	}
+	if r.Kept > 0 {
+		c.add(Problem{Level: LevelNotice, Code: "kept-copy", Subject: Node(id),
+			Cause:  fmt.Sprintf("node %s has kept the data of overwritten servers (copies: %d), which may include lost writes", id, r.Kept),
+			Remedy: Advise("the manual's page kept shows how to get keys back; CODIS.KEPT lists the copies, which expire after %v", c.State.Settings.Duration("kept-copy-max-age"))})
+	}
+	c.outdatedOptions(id, r.Outdated)
+	c.journal(id, r.Journal)
+}
+
+func (c *collector) outdatedOptions(id string, options []string) {
+	if slices.Contains(options, RetiredSecret) && !c.State.Rotations.Cluster.Running() {
+		c.add(Problem{Level: LevelNotice, Code: "secret-retired", Subject: Node(id),
+			Cause:    fmt.Sprintf("the configuration of node %s names a retired cluster secret", id),
+			Evidence: []string{"it uses the one in its data directory, but could not rejoin after losing that directory"},
+			Remedy:   Advise("copy the file named secret from its data directory to its secret-file, and reload it")})
+	}
+	if old := slices.DeleteFunc(slices.Clone(options), func(name string) bool { return name == RetiredSecret }); len(old) > 0 {
+		c.add(Problem{Level: LevelNotice, Code: "old-password", Subject: Node(id),
+			Cause:  fmt.Sprintf("node %s still accepts its %s", id, strings.Join(old, " and ")),
+			Remedy: Advise("when CODIS.SECRETS shows no more use, remove it from the configuration and reload the node")})
+	}
+}
+
+// journal warns about a journal that reaches much less far back than journal-max-age.
+func (c *collector) journal(id string, j journal.Status) {
+	switch maxAge := c.State.Settings.Duration("journal-max-age"); {
+	case maxAge == 0:
+	case j.Problem != "":
+		c.add(Problem{Level: LevelNotice, Code: "journal-short", Subject: Node(id),
+			Cause:  fmt.Sprintf("node %s cannot keep a journal of its servers: %s", id, j.Problem),
+			Remedy: Advise("free disk space; the node's directories servers, journal and kept must be on one file system with hard links")})
+	case j.Shortened != 0:
+		c.add(Problem{Level: LevelNotice, Code: "journal-short", Subject: Node(id),
+			Cause:  fmt.Sprintf("the journal of node %s reaches back only to %s, although journal-max-age is %v", id, time.UnixMilli(j.Shortened).UTC().Format(time.RFC3339), maxAge),
+			Remedy: Advise("free disk space, raise kept-copy-max-bytes, or lower journal-max-age; CODIS.JOURNAL shows what each group has")})
+	}
+}
