@@ -1,7 +1,8 @@
 # Targets for developers and CI. Pass arguments in ARGS: make demo ARGS="--port 7000", make bench ARGS="--only get-p1".
 VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null)
 STATICCHECK := go run honnef.co/go/tools/cmd/staticcheck@v0.8.2
-TOOLS       := ./testdata/lab ./testdata/lab/launch ./testdata/lab/ledger ./testdata/lab/ports ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/driver ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire
+TOOLS       := ./testdata/lab ./testdata/lab/launch ./testdata/lab/ledger ./testdata/lab/ports ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/driver ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire \
+	./testdata/sim ./testdata/sim/model ./testdata/sim/network
 PACKAGES    := ./... $(TOOLS)
 # The cluster suites, the ones among them whose deadlines need an idle machine, and all other packages.
 SUITES      := $(patsubst %/,./%,$(wildcard admin/node/internal/*/))
@@ -32,8 +33,10 @@ RACE_TESTS   := $(RACE_TESTS)|^Test(BarrierWaitsForDrainingNode|BarrierOutlastsP
 RACE_TESTS   := $(RACE_TESTS)|^Test(NewLeaderAssumesLiveLeases|SnapshotAcknowledgesBarrier|RecoveredNodeWaitsForOldLeases|EveryNodeGetsALease|NoLeaseBeforeAdoptingTable)
 RACE_TESTS   := $(RACE_TESTS)|^Test(LeaseNeedsLaterEntry|LeaseCountsFromRequest|DeposedLeaderGrantsNothing|PartitionedNodeLosesLease)
 RACE_TESTS   := $(RACE_TESTS)|^Test(MessageReachesEveryNodeOnce|ConfirmedSubscriberMissesNothing|OutputLimitDoesNotLimitSubscriptions|OnlyAffectedSubscribersAreClosed|SwitchoverLosesNoMessage)
+# The tests of failover, fleet and the simulator that run with the race detector.
+RACE_CONTROL := ^Test(Schedules|ManualRoleChanges|NextLeaderResumes)
 
-.PHONY: build package package-test demo test test-quick test-cluster test-latest race race-core race-cluster compat fuzz bench bench-migrate clients chaos suite lint lint-scripts fmt deps test-deps newer-server generate
+.PHONY: build package package-test demo test test-quick test-cluster test-latest race race-core race-cluster compat fuzz bench bench-migrate clients chaos sim sim-mutants suite lint lint-scripts fmt deps test-deps newer-server generate
 
 build: ## Build bin/codis
 	CGO_ENABLED=0 go build -ldflags "-X main.version=$(VERSION)" -o bin/codis .
@@ -92,6 +95,7 @@ race: test-deps ## Run all tests with the race detector
 
 race-core: deps ## Run RACE_TESTS of the concurrent packages with the race detector
 	go test -race $(ARGS) -run '$(RACE_TESTS)' ./router ./raftstore ./migrate
+	go test -race $(ARGS) -run '$(RACE_CONTROL)' ./migrate/failover ./admin/fleet/... ./testdata/sim
 
 # GOFLAGS applies to the node binary that the test builds. A node that detects a race writes bin/race.PID.
 race-cluster: deps ## Restart race-built nodes under load during a migration
@@ -124,14 +128,20 @@ chaos: build deps newer-server ## Inject faults under a recorded load: ARGS="-sc
 	testdata/install.sh strace
 	go run ./testdata/chaos -codis bin/codis $(ARGS)
 
+sim: ## Simulate clusters under random faults: ARGS="-seed 1000 -seeds 5000 -timelines /tmp"
+	go test -timeout 0 ./testdata/sim $(ARGS)
+
+sim-mutants: ## Check that the simulator finds reverted fixes (takes up to an hour)
+	go test -timeout 0 -tags mutants -v -run '^TestMutants$$' ./testdata/sim -seeds 2000 $(ARGS)
+
 suite: build deps ## Run the Redis 7.0 test suite through a node: ARGS="--source redis-7.0.15 unit/multi"
 	testdata/install.sh tclsh
 	go run ./testdata/suite $(ARGS)
 
 lint: ## Run gofmt, go vet and staticcheck
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo "not formatted: run make fmt"; exit 1; }
-	go vet $(PACKAGES)
-	$(STATICCHECK) $(PACKAGES)
+	go vet -tags mutants $(PACKAGES)
+	$(STATICCHECK) -tags mutants $(PACKAGES)
 
 lint-scripts: ## Run shellcheck, ruff, ESLint and tsc --checkJs (needs npm, and ruff or micromamba)
 	testdata/tools.sh bin/tools shellcheck
@@ -143,9 +153,9 @@ fmt:
 deps: ## Unpack Redis into bin/tools unless it is installed
 	testdata/tools.sh bin/tools redis-server redis-cli redis-benchmark
 
-test-deps: deps newer-server ## Also unpack Prometheus, and install Chromium for the dashboard tests
+test-deps: deps newer-server ## Also unpack Prometheus, and install Chromium and fish for the tests of the dashboard and the completions
 	testdata/tools.sh bin/tools prometheus promtool
-	testdata/install.sh chromium
+	testdata/install.sh chromium fish
 
 newer-server: ## Download Redis 8.0 and RediSearch for the tests of mixed versions and modules
 	@testdata/servers.sh "$(CODIS_TEST_SERVERS)" redis-8.0 redisearch || { test -z "$$CODIS_TEST_STRICT" && \

@@ -3,6 +3,7 @@ package resptest
 import (
 	"encoding/json"
 	"fmt"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -36,8 +37,8 @@ func zeroIf[T any](yes bool, value T) (zero T) {
 }
 `
 
-// Mutants builds the current package once with all mutants, and tests each of them.
-func Mutants(t *testing.T, mutants []Mutant) {
+// BuildMutants returns a test binary of the current package with all mutants. The variable MUTANT selects one by its name.
+func BuildMutants(t *testing.T, mutants []Mutant) string {
 	t.Helper()
 	dir, err := os.Getwd()
 	if err != nil {
@@ -59,10 +60,12 @@ func Mutants(t *testing.T, mutants []Mutant) {
 		}
 		files[m.File] = strings.Replace(text, m.Old, strings.ReplaceAll(m.New, "MUTANT", "mutant(\""+m.Name+"\")"), 1)
 	}
-	files["mutant_switch.go"] = fmt.Sprintf(mutantSwitch, packageOf(t, mutants[0].File))
+	for _, m := range mutants {
+		files[filepath.Join(filepath.Dir(m.File), "mutant_switch.go")] = fmt.Sprintf(mutantSwitch, packageOf(t, m.File))
+	}
 	overlay := map[string]map[string]string{"Replace": {}}
 	for name, text := range files {
-		path := filepath.Join(scratch, name)
+		path := filepath.Join(scratch, url.PathEscape(name))
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -79,7 +82,13 @@ func Mutants(t *testing.T, mutants []Mutant) {
 	if out, err := exec.CommandContext(t.Context(), "go", "test", "-c", "-overlay", overlayFile, "-o", binary, ".").CombinedOutput(); err != nil {
 		t.Fatalf("build the mutants: %v: %s", err, out)
 	}
-	sound := map[string]bool{}
+	return binary
+}
+
+// Mutants builds the current package once with all mutants, and tests each of them.
+func Mutants(t *testing.T, mutants []Mutant) {
+	t.Helper()
+	binary, sound := BuildMutants(t, mutants), map[string]bool{}
 	for _, m := range mutants {
 		for _, args := range m.Caught {
 			t.Run(m.Name+" "+args, func(t *testing.T) {
