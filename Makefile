@@ -33,8 +33,8 @@ RACE_TESTS   := $(RACE_TESTS)|^Test(BarrierWaitsForDrainingNode|BarrierOutlastsP
 RACE_TESTS   := $(RACE_TESTS)|^Test(NewLeaderAssumesLiveLeases|SnapshotAcknowledgesBarrier|RecoveredNodeWaitsForOldLeases|EveryNodeGetsALease|NoLeaseBeforeAdoptingTable)
 RACE_TESTS   := $(RACE_TESTS)|^Test(LeaseNeedsLaterEntry|LeaseCountsFromRequest|DeposedLeaderGrantsNothing|PartitionedNodeLosesLease)
 RACE_TESTS   := $(RACE_TESTS)|^Test(MessageReachesEveryNodeOnce|ConfirmedSubscriberMissesNothing|OutputLimitDoesNotLimitSubscriptions|OnlyAffectedSubscribersAreClosed|SwitchoverLosesNoMessage)
-# The tests of failover, fleet and the simulator that run with the race detector.
-RACE_CONTROL := ^Test(Schedules|ManualRoleChanges|NextLeaderResumes)
+# The tests of failover and the simulator that run with the race detector.
+RACE_CONTROL := ^Test(Schedules|ManualRoleChanges|DetachedIsLeftAlone|NextLeaderResumes|AbandonedPromotion|Switchover|Failover|GuardKeeps)
 
 .PHONY: build package package-test demo test test-quick test-cluster test-latest race race-core race-cluster compat fuzz bench bench-migrate clients chaos sim sim-mutants suite lint lint-scripts fmt deps test-deps newer-server generate
 
@@ -95,7 +95,8 @@ race: test-deps ## Run all tests with the race detector
 
 race-core: deps ## Run RACE_TESTS of the concurrent packages with the race detector
 	go test -race $(ARGS) -run '$(RACE_TESTS)' ./router ./raftstore ./migrate
-	go test -race $(ARGS) -run '$(RACE_CONTROL)' ./migrate/failover ./admin/fleet/... ./testdata/sim
+	go test -race $(ARGS) -run '$(RACE_CONTROL)' ./migrate/failover ./testdata/sim
+	go test -race $(ARGS) ./admin/fleet ./admin/fleet/supervisor
 
 # GOFLAGS applies to the node binary that the test builds. A node that detects a race writes bin/race.PID.
 race-cluster: deps ## Restart race-built nodes under load during a migration

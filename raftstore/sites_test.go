@@ -30,6 +30,16 @@ func TestLeadershipMovesOnlyToAReachableVoter(t *testing.T) {
 	}
 }
 
+func TestUnreachableVoterIsDemotedFirst(t *testing.T) {
+	nodes := map[string]topology.Node{}
+	for _, id := range []string{"e1", "e2", "e3", "w1"} {
+		nodes[id] = topology.Node{ID: id, Site: id[:1], Voter: true}
+	}
+	if got, _ := vacate("w1", "w", nodes, func([]string) []string { return []string{"e1", "e2"} }); got != (change{demote, "e3"}) {
+		t.Errorf("got %v, want e3 to be demoted", got)
+	}
+}
+
 // twoSites returns a leader, and a learner at another site.
 func twoSites(t *testing.T, change func(leader *Config)) (leader, learner *node) {
 	leader = newNode(t, "e1")

@@ -30,6 +30,8 @@ var reverted = []resptest.Mutant{
 		Old: "migrated: g.Migrated,", New: "migrated: zeroIf(MUTANT, g.Migrated),"},
 	{Name: "ddb4a614-new-replication-id", File: "../../migrate/standby.go",
 		Old: "&& v.ReplID == goal.ReplID\n", New: "&& (MUTANT || v.ReplID == goal.ReplID)\n"},
+	{Name: "quorum-needs-stale-voter", File: "../../raftstore/membership.go",
+		Old: "return !slices.Contains(up, id)", New: "return !MUTANT && !slices.Contains(up, id)"},
 	{Name: "late-heartbeat-failure", File: "../../raftstore/events.go",
 		Old: "|| ev.transport.contacts.repliedSince(", New: "|| !MUTANT && ev.transport.contacts.repliedSince("},
 	{Name: "successor-ignored", File: "../../migrate/failover/sites.go",

@@ -13,7 +13,7 @@ import (
 
 var (
 	first     = flag.Uint64("seed", 1, "the first seed")
-	seeds     = flag.Uint64("seeds", 40, "the number of seeds")
+	seeds     = flag.Uint64("seeds", 100, "the number of seeds")
 	timelines = flag.String("timelines", "", "write the schedule and timeline of each failure to this directory, instead of the log")
 	schedules = flag.String("schedules", "schedules/*.json", "the files of TestSchedules")
 )
