@@ -34,7 +34,7 @@ RACE_TESTS   := $(RACE_TESTS)|^Test(NewLeaderAssumesLiveLeases|SnapshotAcknowled
 RACE_TESTS   := $(RACE_TESTS)|^Test(LeaseNeedsLaterEntry|LeaseCountsFromRequest|DeposedLeaderGrantsNothing|PartitionedNodeLosesLease)
 RACE_TESTS   := $(RACE_TESTS)|^Test(MessageReachesEveryNodeOnce|ConfirmedSubscriberMissesNothing|OutputLimitDoesNotLimitSubscriptions|OnlyAffectedSubscribersAreClosed|SwitchoverLosesNoMessage)
 # The tests of failover and the simulator that run with the race detector.
-RACE_CONTROL := ^Test(Schedules|ManualRoleChanges|DetachedIsLeftAlone|NextLeaderResumes|AbandonedPromotion|Switchover|Failover|GuardKeeps)
+RACE_CONTROL := ^Test(Schedules|ManualRoleChanges|DetachedIsLeftAlone|NextLeaderResumes|AbandonedPromotion|Switchover|FailoverOfA|GuardSwitchover|GuardIsRestored)
 
 .PHONY: build package package-test demo test test-quick test-cluster test-latest race race-core race-cluster compat fuzz bench bench-migrate clients chaos sim sim-mutants suite lint lint-scripts fmt deps test-deps newer-server generate
 

@@ -297,7 +297,7 @@ func (w *world) recoverQuorum() {
 			continue
 		}
 		defer r.Close()
-		if r.Before.ClusterID == s.ClusterID && m.site == s.Sites.Primary && (newest == nil || r.LastIndex > newest.LastIndex) {
+		if r.Before.ClusterID == s.ClusterID && (newest == nil || r.LastIndex > newest.LastIndex) {
 			newest = r
 		}
 	}
