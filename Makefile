@@ -4,10 +4,12 @@ STATICCHECK := go run honnef.co/go/tools/cmd/staticcheck@v0.8.2
 TOOLS       := ./testdata/lab ./testdata/lab/launch ./testdata/lab/ledger ./testdata/lab/ports ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/driver ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire \
 	./testdata/sim ./testdata/sim/model ./testdata/sim/network
 PACKAGES    := ./... $(TOOLS)
-# The cluster suites, the ones among them whose deadlines need an idle machine, and all other packages.
-SUITES      := $(patsubst %/,./%,$(wildcard admin/node/internal/*/))
+# The cluster suites with the slowest first, the ones among them whose deadlines need an idle machine, and the other packages
+# except the simulator.
+SLOW_SUITES := $(addprefix ./admin/node/internal/,sites browser journal upgrade remedies transfer safety secrets fleet)
+SUITES      := $(SLOW_SUITES) $(filter-out $(SLOW_SUITES),$(patsubst %/,./%,$(wildcard admin/node/internal/*/)))
 EXCLUSIVE   := ./admin/node/internal/chaos ./admin/node/internal/load
-PARTS        = $(shell go list ./... | grep -v /admin/node/internal/) $(TOOLS)
+PARTS        = $(shell go list ./... | grep -v /admin/node/internal/) $(filter-out ./testdata/sim,$(TOOLS))
 # The packages of test-quick. They are fast, and need no program but a redis-server.
 QUICK       := . ./internal/... ./admin $(addprefix ./admin/,cli docs fleet fleet/plan inspect internal/... node traffic web) \
 	$(addprefix ./migrate/,fence internal/... keyindex pipeline position rdb redis stream tasks writefence) \
@@ -33,10 +35,9 @@ RACE_TESTS   := $(RACE_TESTS)|^Test(BarrierWaitsForDrainingNode|BarrierOutlastsP
 RACE_TESTS   := $(RACE_TESTS)|^Test(NewLeaderAssumesLiveLeases|SnapshotAcknowledgesBarrier|RecoveredNodeWaitsForOldLeases|EveryNodeGetsALease|NoLeaseBeforeAdoptingTable)
 RACE_TESTS   := $(RACE_TESTS)|^Test(LeaseNeedsLaterEntry|LeaseCountsFromRequest|DeposedLeaderGrantsNothing|PartitionedNodeLosesLease)
 RACE_TESTS   := $(RACE_TESTS)|^Test(MessageReachesEveryNodeOnce|ConfirmedSubscriberMissesNothing|OutputLimitDoesNotLimitSubscriptions|OnlyAffectedSubscribersAreClosed|SwitchoverLosesNoMessage)
-# The tests of failover and the simulator that run with the race detector.
-RACE_CONTROL := ^Test(Schedules|ManualRoleChanges|DetachedIsLeftAlone|NextLeaderResumes|AbandonedPromotion|Switchover|FailoverOfA|GuardSwitchover|GuardIsRestored)
+RACE_FAILOVER := ^Test(ManualRoleChanges|DetachedIsLeftAlone|NextLeaderResumes|AbandonedPromotion|Switchover|FailoverOfA|GuardSwitchover|GuardIsRestored)
 
-.PHONY: build package package-test demo test test-quick test-cluster test-latest race race-core race-cluster compat fuzz bench bench-migrate clients chaos sim sim-mutants suite lint lint-scripts fmt deps test-deps newer-server generate
+.PHONY: build package package-test demo test test-quick test-cluster test-latest race race-core race-sim race-build race-cluster compat fuzz bench bench-migrate clients chaos sim sim-mutants suite lint lint-scripts fmt deps test-deps newer-server generate
 
 build: ## Build bin/codis
 	CGO_ENABLED=0 go build -ldflags "-X main.version=$(VERSION)" -o bin/codis .
@@ -95,8 +96,15 @@ race: test-deps ## Run all tests with the race detector
 
 race-core: deps ## Run RACE_TESTS of the concurrent packages with the race detector
 	go test -race $(ARGS) -run '$(RACE_TESTS)' ./router ./raftstore ./migrate
-	go test -race $(ARGS) -run '$(RACE_CONTROL)' ./migrate/failover ./testdata/sim
+	go test -race $(ARGS) -run '$(RACE_FAILOVER)' ./migrate/failover
 	go test -race $(ARGS) ./admin/fleet ./admin/fleet/supervisor
+
+race-sim: ## Run the simulator's regression schedules with the race detector
+	go test -race $(ARGS) -run '^TestSchedules$$' ./testdata/sim
+
+race-build: ## Fill the build cache for the other race targets
+	go test -race -vet=off -run '^$$' ./router ./raftstore ./migrate ./migrate/failover ./admin/fleet ./admin/fleet/supervisor
+	go build -race -o /dev/null .
 
 # GOFLAGS applies to the node binary that the test builds. A node that detects a race writes bin/race.PID.
 race-cluster: deps ## Restart race-built nodes under load during a migration

@@ -30,7 +30,7 @@ func TestMutants(t *testing.T) {
 			Caught: []string{scenarios, model + " -seed=45"}},
 		{Name: "a leader that was given a snapshot assumes that it knows every holder", File: "ledger.go", Old: "blind: o.Blind,", New: "blind: zeroIf(MUTANT, o.Blind),",
 			Caught: []string{scenarios}},
-		{Name: "two processes with copies of one directory are taken for one", File: "ledger.go", Old: "r.Run == a.run {", New: "(r.Run == a.run || MUTANT) {",
+		{Name: "two processes with copies of one directory are taken for one", File: "ledger.go", Old: "(r.Run == a.run ||", New: "(MUTANT || r.Run == a.run ||",
 			Caught: []string{scenarios}},
 	})
 }

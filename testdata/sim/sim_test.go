@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -17,6 +18,11 @@ var (
 	timelines = flag.String("timelines", "", "write the schedule and timeline of each failure to this directory, instead of the log")
 	schedules = flag.String("schedules", "schedules/*.json", "the files of TestSchedules")
 )
+
+func TestMain(m *testing.M) {
+	debug.SetGCPercent(400) // the heap is small, and most of it is garbage
+	m.Run()
+}
 
 func TestSeeds(t *testing.T) {
 	for seed := *first; seed < *first+*seeds; seed++ {
