@@ -82,7 +82,8 @@ func (o *Ops) userSet(ctx context.Context, who Caller, r userSet) (Notes, error)
 	if err != nil {
 		return Notes{}, operation.BadArg("%v", err)
 	}
-	if user.Text() == was {
+	confirms := len(r.Rules) == 0 && o.cfg.Store.State().Recovered.IsUndone(topology.UserPrefix+r.Name)
+	if user.Text() == was && !confirms {
 		return Notes{}, nil
 	}
 	return o.changeUser(ctx, who, topology.UserSet{Name: r.Name, Rules: user.Text(), Was: was, Extended: user.Extended()})

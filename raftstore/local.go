@@ -145,7 +145,7 @@ func (ln *localNode) logDuplicate(g greeting) {
 
 // failAsDuplicate stops this process because the leader has accepted another process with this node's identity.
 func (ln *localNode) failAsDuplicate(why error) {
-	ln.fail(fmt.Errorf("%w: the leader has accepted another process as node %s: %w. To join as another node, %s with a new --id",
+	ln.fail(fmt.Errorf("%w: the leader has accepted another process as node %s: %w. If that process has stopped, start this node again. To join as another node, %s with a new --id",
 		ErrCopy, ln.self.ID, why, resetAdvice(ln.cfg.Dir)))
 }
 

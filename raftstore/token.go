@@ -40,7 +40,7 @@ func (jn *joiner) redeem(ctx context.Context) error {
 		case <-time.After(jn.cfg.RetryMin):
 		case <-ctx.Done():
 			if errors.Is(why, peer.ErrToken) {
-				return fmt.Errorf("%w; it belongs to another cluster, predates a rotation of the cluster secret, or expired more than a day ago: create a new one with CODIS.NODE TOKEN", why)
+				return fmt.Errorf("%w; it belongs to another cluster, predates a rotation of the cluster secret or a recovery, or expired more than a day ago: create a new one with CODIS.NODE TOKEN", why)
 			}
 			return fmt.Errorf("%w; restart the node with the same token", why)
 		}

@@ -28,12 +28,16 @@ func (s *session) printInfo(o admin.Overview) error {
 	}
 	heading = append(heading, []string{"cluster", cluster})
 	if len(o.Running) > 0 { // one line, since the problems need the screen
-		text := o.Running[0].String()
-		if s.screen.terminal {
-			text = ellipsis(text, max(minLastWidth, s.screen.width-30))
+		var names []string
+		for _, w := range o.Running {
+			names = append(names, w.Name)
 		}
-		if len(o.Running) > 1 {
-			text += fmt.Sprintf("; %d more", len(o.Running)-1)
+		text := strings.Join(names, ", ")
+		if len(o.Running) == 1 {
+			text = o.Running[0].String()
+		}
+		if s.screen.terminal {
+			text = ellipsis(text, max(minLastWidth, s.screen.width-len("long ago")-2*columnGap))
 		}
 		heading = append(heading, []string{"running", text})
 	}

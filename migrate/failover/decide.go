@@ -62,7 +62,7 @@ type view struct {
 
 // decide returns the actions and alarms for a group. It is pure.
 func decide(s *topology.State, g topology.Group, o view) ([]action, []Alarm) {
-	if s.Sites.Successor != nil {
+	if s.Sites.Successor != nil || successorIn(s, g, o.seen) != nil {
 		return nil, nil
 	}
 	d := &decision{s: s, g: g, o: o, master: o.seen[g.Master], recorded: g.Servers[indexOf(g, g.Master)]}

@@ -141,6 +141,9 @@ func forkOf(g topology.Group, addr string) *topology.Fork {
 // group's data.
 func (d *decision) handleDemotedMaster() {
 	m := d.master
+	if d.mayHaveSuccessor() {
+		return
+	}
 	if d.hasGroupData(m) && (!m.Syncing || m.ReplID == d.recorded.ReplID) {
 		d.add(action{step: stepMaster, addr: d.g.Master, reason: "an external client made it a replica of " + m.MasterAddr})
 		return

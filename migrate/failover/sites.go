@@ -209,16 +209,34 @@ func (r *reconciler) stopTransfer(ctx context.Context, a action) error {
 // FindSuccessor returns evidence that another site has taken over, or nil if there is none or the state has it already. A script could
 // forge the reserved keys of a master at the primary site, so those do not count. It is pure.
 func FindSuccessor(s *topology.State, seen map[string]probe.Health) *topology.Supersede {
-	if s.Sites.Primary == "" || s.Sites.Successor != nil || s.Format < topology.FencingFormat {
-		return nil
-	}
 	for _, g := range s.Groups {
-		for _, server := range g.Servers {
-			h := seen[server.Addr]
-			if (g.Remote(server.Addr) || server.Site != s.Sites.Primary) && h.Role == redis.RoleMaster && s.IsSuccessorEpoch(h.Promotion.Epoch) && topology.NormalizeLabel(h.Promotion.Label) == s.Label(g.ID) {
-				return &topology.Supersede{Server: server.Addr, Epoch: h.Promotion.Epoch}
-			}
+		if evidence := successorIn(s, g, seen); evidence != nil {
+			return evidence
 		}
 	}
 	return nil
+}
+
+func successorIn(s *topology.State, g topology.Group, seen map[string]probe.Health) *topology.Supersede {
+	if s.Sites.Primary == "" || s.Sites.Successor != nil || s.Format < topology.FencingFormat {
+		return nil
+	}
+	for _, server := range g.Servers {
+		h := seen[server.Addr]
+		if (g.Remote(server.Addr) || server.Site != s.Sites.Primary) && h.Role == redis.RoleMaster && s.IsSuccessorEpoch(h.Promotion.Epoch) && topology.NormalizeLabel(h.Promotion.Label) == s.Label(g.ID) {
+			return &topology.Supersede{Server: server.Addr, Epoch: h.Promotion.Epoch}
+		}
+	}
+	return nil
+}
+
+// recentProbe is the age up to which a probe rules out a takeover, which takes longer.
+const recentProbe = 3 * time.Second
+
+// mayHaveSuccessor reports whether a remote server has not been probed since this node was suspended.
+func (d *decision) mayHaveSuccessor() bool {
+	return slices.ContainsFunc(d.g.Servers, func(v topology.Server) bool {
+		h := d.o.seen[v.Addr]
+		return d.g.Remote(v.Addr) && h.State == probe.StateUp && h.Failures == 0 && d.o.now.Sub(h.At) > recentProbe
+	})
 }

@@ -126,7 +126,7 @@ func (p *Prober) SetPace(timeouts Patience, frequent func(addr string) bool) {
 	}
 }
 
-// ReadHeartbeats sets whether all probes of replicas read Health.Heartbeat, and those of masters Health.Promotion.
+// ReadHeartbeats sets whether all probes of replicas read Health.Heartbeat, and all probes Health.Promotion.
 func (p *Prober) ReadHeartbeats(on bool) { p.heartbeats.Store(on) }
 
 func (p *Prober) frequentLocked(addr string) bool { return p.frequent == nil || p.frequent(addr) }

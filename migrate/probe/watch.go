@@ -312,10 +312,11 @@ func (w *watch) queries() []query {
 	} else if !w.master {
 		q[0].args = []string{"INFO"} // Replication.Rejected needs the full INFO output
 	}
-	switch sites := w.prober.heartbeats.Load(); {
-	case !w.master && (sites || w.unlinked):
+	sites := w.prober.heartbeats.Load()
+	if !w.master && (sites || w.unlinked) {
 		q = append(q, query{[]string{"GET", fence.HeartbeatKey}, (*observation).readHeartbeat})
-	case sites:
+	}
+	if sites { // also for a replica, since it may have been promoted
 		q = append(q, query{[]string{"MGET", fence.GroupKey, fence.HeartbeatKey}, (*observation).readPromotion})
 	}
 	if !w.steady || w.probes%fullProbeEvery == 0 {

@@ -84,7 +84,7 @@ func (s *State) Running() (list []Work) {
 			if j.Reason != "" {
 				w.WaitingFor = []string{j.Reason}
 			} else if j.State == JobPaused {
-				w.WaitingFor = []string{fmt.Sprintf("CODIS.JOB %d RESUME", id)}
+				w.WaitingFor = []string{"an operator to resume it"}
 			}
 			list = append(list, w)
 		}

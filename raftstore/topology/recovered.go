@@ -14,10 +14,10 @@ type Recovered struct {
 	// Cluster and Epoch identify the state that was recovered.
 	Cluster string `json:"cluster"`
 	Epoch   uint64 `json:"epoch"`
-	// Unchanged lists the credentials that are still those of that state.
-	Unchanged []string `json:"unchanged,omitempty"`
-	// Undone holds those of them that a later state had replaced (false) or deleted (true).
-	Undone map[string]bool `json:"undone,omitempty"`
+	// Base holds that state's fingerprints, except those of credentials that an operator has settled since.
+	Base map[string]string `json:"base,omitempty"`
+	// Undone holds the fingerprints that a later state had instead. It is empty for a user that had been deleted.
+	Undone map[string]string `json:"undone,omitempty"`
 }
 
 // UserPrefix starts the name of a user's credential.
@@ -38,18 +38,28 @@ func (s *State) Fingerprints() map[string]string {
 
 // recoveredFrom returns the record for a recovery of a state.
 func recoveredFrom(s *State) *Recovered {
-	r := &Recovered{Cluster: s.ClusterID, Epoch: s.Epoch, Unchanged: slices.Sorted(maps.Keys(s.Fingerprints()))}
+	r := &Recovered{Cluster: s.ClusterID, Epoch: s.Epoch, Base: s.Fingerprints()}
 	if s.Recovered != nil {
 		r.Undone = s.Recovered.Undone
 	}
 	return r
 }
 
-// renewCredential records that an operator has set, deleted or rotated a credential.
-func (s *State) renewCredential(name string) {
+// IsUndone reports whether a recovery has undone a change to a credential.
+func (r *Recovered) IsUndone(name string) bool {
+	if r == nil {
+		return false
+	}
+	_, undone := r.Undone[name]
+	return undone
+}
+
+// settleCredential records that an operator has rotated, deleted or confirmed a credential, or repeated its lost change.
+func (s *State) settleCredential(name string) {
 	if s.Recovered != nil {
 		r := *s.Recovered
-		r.Unchanged, r.Undone = slices.DeleteFunc(slices.Clone(r.Unchanged), func(other string) bool { return other == name }), maps.Clone(r.Undone)
+		r.Base, r.Undone = maps.Clone(r.Base), maps.Clone(r.Undone)
+		delete(r.Base, name)
 		delete(r.Undone, name)
 		s.Recovered = &r
 	}
@@ -72,9 +82,8 @@ func (b FormerState) Undone(s *State) []string {
 		return nil
 	}
 	current := s.Fingerprints()
-	return slices.DeleteFunc(slices.Clone(r.Unchanged), func(name string) bool {
-		_, listed := r.Undone[name]
-		return listed || b.Fingerprints[name] == current[name]
+	return slices.DeleteFunc(slices.Collect(maps.Keys(r.Base)), func(name string) bool {
+		return r.IsUndone(name) || b.Fingerprints[name] == r.Base[name] || b.Fingerprints[name] == current[name]
 	})
 }
 
@@ -88,10 +97,10 @@ func (b FormerState) apply(s *State, _ Command, _ uint64) *Error {
 		return refuse(CodeStale, "the former state has no other credentials")
 	}
 	r := *s.Recovered
-	r.Undone = map[string]bool{}
+	r.Undone = map[string]string{}
 	maps.Copy(r.Undone, s.Recovered.Undone)
 	for _, name := range names {
-		r.Undone[name] = b.Fingerprints[name] == ""
+		r.Undone[name] = b.Fingerprints[name]
 	}
 	s.Recovered = &r
 	return nil

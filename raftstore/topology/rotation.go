@@ -144,7 +144,7 @@ func (b RotationBegin) apply(s *State, c Command, index uint64) *Error {
 	case b.Kind == SecretServers && s.Fleet.Password == "":
 		return refuse(CodeNoServer, "the cluster has no managed servers").hint("change the password of external servers with CODIS.GROUP AUTH or backend-password")
 	}
-	s.renewCredential(b.Kind.Title())
+	s.settleCredential(b.Kind.Title())
 	*r = Rotation{Step: RotationAdding, Epoch: index, At: c.At, New: b.New, Force: b.Force}
 	if b.Kind == SecretServers {
 		r.Old = s.Fleet.Password

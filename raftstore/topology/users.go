@@ -63,6 +63,8 @@ func (b UserSet) apply(s *State, _ Command, _ uint64) *Error {
 		delete(users, b.Name)
 	}
 	s.Users = users
-	s.renewCredential(UserPrefix + b.Name)
+	if name := UserPrefix + b.Name; b.Rules == "" || s.Recovered.IsUndone(name) && (b.Rules == b.Was || s.Fingerprints()[name] == s.Recovered.Undone[name]) {
+		s.settleCredential(name)
+	}
 	return nil
 }

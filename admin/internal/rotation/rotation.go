@@ -230,7 +230,11 @@ func checkServer(ctx context.Context, s *topology.State, addr, node string) Obst
 func startedBefore(s *topology.State, epoch uint64) (list []Obstacle) {
 	for _, id := range slices.Sorted(maps.Keys(s.Jobs)) {
 		if batches := s.Jobs[id].Batches; len(batches) > 0 && batches[0].Epoch < epoch {
-			list = append(list, Obstacle{Subject: fmt.Sprint("job ", id), Reason: "its current batch uses the old password"})
+			reason := "its current batch uses the old password"
+			if s.Jobs[id].State == topology.JobPaused {
+				reason += "; resume or cancel the job, which FORCE does not skip"
+			}
+			list = append(list, Obstacle{Subject: fmt.Sprint("job ", id), Reason: reason})
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Groups)) {

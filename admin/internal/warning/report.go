@@ -48,8 +48,8 @@ func (c *collector) nodeReport(id string, r NodeReport) {
 	}
 	if r.Cloned {
 		c.add(Problem{Level: LevelNotice, Code: "node-cloned", Subject: Node(id),
-			Cause:  fmt.Sprintf("a second process was started with a copy of the directory of node %s, and was refused", id),
-			Remedy: Advise("stop the copy permanently, because it can take the node's place during a restart; the node's log has details")})
+			Cause:  fmt.Sprintf("a second process was started as node %s, so its directory has been copied; that process was refused", id),
+			Remedy: Advise("keep the original, and stop the copy permanently; CODIS.NODES shows the address of the one that runs")})
 	}
 	if r.Kept > 0 {
 		c.add(Problem{Level: LevelNotice, Code: "kept-copy", Subject: Node(id),

@@ -59,7 +59,7 @@ func (c *collector) undoneCredentials() {
 		case !isUser:
 			kind := map[bool]topology.SecretKind{true: topology.SecretCluster, false: topology.SecretServers}[name == topology.SecretCluster.Title()]
 			p.Evidence, p.Remedy = append(p.Evidence, name+" had been rotated"), p.Remedy.Run(Cmd("CODIS.SECRET", "ROTATE", string(kind)))
-		case c.State.Recovered.Undone[name]:
+		case c.State.Recovered.Undone[name] == "":
 			p.Evidence, p.Remedy = append(p.Evidence, name+" had been deleted"), p.Remedy.Run(Cmd("CODIS.USER", "DELETE", user))
 		default:
 			p.Evidence = append(p.Evidence, name+" had been changed")

@@ -25,9 +25,12 @@ type Mutant struct {
 
 const mutantSwitch = `package %s
 
-import "os"
+import (
+	"os"
+	"strings"
+)
 
-func mutant(name string) bool { return os.Getenv("MUTANT") == name }
+func mutant(name string) bool { return strings.Contains("|"+os.Getenv("MUTANT")+"|", "|"+name+"|") }
 
 func zeroIf[T any](yes bool, value T) (zero T) {
 	if yes {
@@ -37,7 +40,7 @@ func zeroIf[T any](yes bool, value T) (zero T) {
 }
 `
 
-// BuildMutants returns a test binary of the current package with all mutants. The variable MUTANT selects one by its name.
+// BuildMutants returns a test binary of the current package with all mutants. The variable MUTANT selects them by name, separated by "|".
 func BuildMutants(t *testing.T, mutants []Mutant) string {
 	t.Helper()
 	dir, err := os.Getwd()

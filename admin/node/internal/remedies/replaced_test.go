@@ -14,15 +14,25 @@ func deletedUserRecovered(t *testing.T) *operator {
 	nodetest.Form(t, []string{returning.Addr}, []string{resptest.StartRedis(t).Addr})
 	o := (&operator{t: t, addr: returning.Addr}).fill()
 	o.admin("CODIS.USER SET former on >pw role:admin")
-	nodetest.WaitText(t, stale.Addr, "CODIS.HISTORY", "former")
+	o.admin("CODIS.USER SET demoted on >pw role:admin")
+	o.admin("CODIS.USER SET kept on >pw")
+	nodetest.WaitText(t, stale.Addr, "CODIS.HISTORY", "user kept")
 	stale.Stop(nodetest.Within(t, nodetest.Timeout))
 	nodetest.Retry(t, o.addr, "CODIS.USER", "DELETE", "former")
+	o.admin("CODIS.USER SET demoted role:none")
+	o.admin("CODIS.USER SET kept >other")
 	returning.Stop(nodetest.Within(t, nodetest.Timeout))
 	nodes[1].Kill()
 	nodetest.WantExit(t, 0, "", "recover", "--yes", "--dir", stale.Dir)
 	nodetest.WantExit(t, 0, "", "node", "reset", "--yes", "--dir", returning.Dir)
 	stale.Start(t)
 	returning.Start(t)
+	returning.WaitLease(t)
+	nodetest.AwaitWarning(t, o.addr, "credentials-rolled-back", "user demoted had been changed", "user kept")
+	o.admin("CODIS.USER SET demoted off") // not the change that was lost
+	o.admin("CODIS.USER SET kept")
+	nodetest.AwaitWarning(t, o.addr, "credentials-rolled-back", "user demoted")
+	o.admin("CODIS.USER SET demoted on role:none")
 	return o
 }
 

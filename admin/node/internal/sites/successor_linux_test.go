@@ -33,9 +33,10 @@ func TestOldSiteStopsWhenItSeesItsSuccessor(t *testing.T) {
 	codis(t, 0, west.Addr, "site promote west --force")
 	nodetest.FillKeys(t, west.Addr, 200)
 	nodetest.Must(t, west.Signal(syscall.SIGSTOP))
-	c.masters[0].Do(t, "REPLICAOF", "NO", "ONE") // in case the promotion has demoted it
+	c.masters[0].Do(t, "REPLICAOF", "127.0.0.1", "0") // as a promotion does with an old master that it can reach
 	nodetest.Must(t, c.east.Signal(syscall.SIGCONT))
 	nodetest.AwaitWarning(t, east, "site-superseded", c.standby[0].Addr)
+	nodetest.WantText(t, c.masters[0].Do(t, "INFO", "replication"), "role:slave")
 	nodetest.WantError(t, east, "lease", "SET", "key", "lost")
 	nodetest.WantError(t, east, "has taken over", "CODIS.GROUP", "RESYNC", "1", c.standby[0].Addr, "FORCE")
 
