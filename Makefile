@@ -140,8 +140,8 @@ chaos: build deps newer-server ## Inject faults under a recorded load: ARGS="-sc
 sim: ## Simulate clusters under random faults: ARGS="-seed 1000 -seeds 5000 -timelines /tmp"
 	go test -timeout 0 ./testdata/sim $(ARGS)
 
-sim-mutants: ## Check that the simulator finds reverted fixes (takes up to an hour)
-	go test -timeout 0 -tags mutants -v -run '^TestMutants$$' ./testdata/sim -seeds 2000 $(ARGS)
+sim-mutants: ## Check that the simulator's schedules fail without their fixes
+	go test -tags mutants -run '^TestMutants$$' ./testdata/sim $(ARGS)
 
 suite: build deps ## Run the Redis 7.0 test suite through a node: ARGS="--source redis-7.0.15 unit/multi"
 	testdata/install.sh tclsh

@@ -9,7 +9,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"codis/raftstore/lease"
+
 	"codis/raftstore/topology"
 	"codis/router/resp/resptest"
 	"codis/router/secure"
@@ -254,4 +257,25 @@ func listenTLS(t *testing.T) string {
 		}
 	}()
 	return ln.Addr().String()
+}
+
+// After a recovery, every log starts right after a snapshot. A reply that gets lost makes the leader repeat the first entries.
+func TestRepeatedEntriesAfterASnapshotAreAccepted(t *testing.T) {
+	t.Parallel()
+	leader := newCluster(t, 1)[0]
+	leader.close()
+	mustRecover(t, leader)
+	leader.open()
+	follower := newNode(t, "n2", leader).open()
+	resptest.WaitFor(t, "the follower to join", func() bool { return settled(leader, follower) })
+	snapshots, err := follower.logs.snapshots.List()
+	if err != nil || len(snapshots) == 0 {
+		t.Fatal(snapshots, err)
+	}
+	request := raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("n1"), Addr: []byte("n1")},
+		Term: leader.raft.CurrentTerm(), PrevLogEntry: snapshots[0].Index, PrevLogTerm: snapshots[0].Term, Entries: []*raft.Log{{}}}
+	var reply raft.AppendEntriesResponse
+	if err := errors.Join(leader.logs.GetLog(request.PrevLogEntry+1, request.Entries[0]), leader.transport.AppendEntries("n2", "n2", &request, &reply)); err != nil || !reply.Success {
+		t.Errorf("got %+v and %v, want success", reply, err)
+	}
 }

@@ -128,6 +128,9 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	for heartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0; err != nil && !heartbeat && t.awaitLink(id, args.Term); {
 		err = retryStale(send)
 	}
+	if err == nil && !resp.Success && resp.Term == args.Term && len(args.Entries) > 0 && resp.LastLog >= args.Entries[0].Index {
+		err = t.appendAfterFirst(id, target, *args, resp)
+	}
 	var stored *bool
 	if len(args.Entries) > 0 {
 		stored = &resp.Success
@@ -138,6 +141,15 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		t.contacts.noteStored(id, args.Entries[len(args.Entries)-1])
 	}
 	return err
+}
+
+// appendAfterFirst repeats a rejected request with its first entry as the previous one. By the log matching property, success means
+// the same. A node whose log starts right after its snapshot cannot look up the snapshot's entry, so it rejects a repetition of
+// entries that it has already stored. Raft would then send it that snapshot again and again.
+func (t *transport) appendAfterFirst(id raft.ServerID, target raft.ServerAddress, args raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	args.PrevLogEntry, args.PrevLogTerm, args.Entries = args.Entries[0].Index, args.Entries[0].Term, args.Entries[1:]
+	*resp = raft.AppendEntriesResponse{}
+	return retryStale(func() error { return t.NetworkTransport.AppendEntries(id, target, &args, resp) })
 }
 
 // linkPoll is how often awaitLink checks for a heartbeat.

@@ -23,7 +23,7 @@ const (
 // write is an acknowledged SET of a key that is never written again.
 type write struct {
 	key, node, runID string
-	slot             int
+	slot, group      int
 	cluster          string
 	epoch            uint64
 	sent, acked      time.Time
@@ -65,7 +65,8 @@ func (w *world) runClient(m *machine) {
 			if err != nil {
 				return
 			}
-			w.record(write{key: key, node: m.name, runID: r.runID, slot: topology.SlotOf([]byte(key)), cluster: r.state.ClusterID, epoch: r.state.Epoch,
+			w.record(write{key: key, node: m.name, runID: r.runID, slot: topology.SlotOf([]byte(key)), group: r.state.Slots[topology.SlotOf([]byte(key))].Group,
+				cluster: r.state.ClusterID, epoch: r.state.Epoch,
 				sent: r.sent, acked: time.Now(), durable: r.state.Settings.Int("durability-replicas") > 0})
 			if time.Since(successorSince) > fenceTime {
 				w.violate("replaced site", "node %s acknowledges writes %v after it could reach its successor's master", m.name, fenceTime)
@@ -148,7 +149,7 @@ func (w *world) members(g topology.Group) (list []*server) {
 }
 
 // promoted excuses the writes that a promotion may lose: all that the new master lacks if an operator has forced it, and otherwise
-// those that durability-replicas does not protect and that no healthy server has.
+// those that no migration has brought, that durability-replicas does not protect, and that no healthy server has.
 func (w *world) promoted(g topology.Group, p topology.Promotion) {
 	if p.Kind == topology.PromotionSwitchover {
 		return
@@ -163,7 +164,7 @@ func (w *world) promoted(g topology.Group, p topology.Promotion) {
 	for _, v := range w.ledger.writes {
 		holds := func(s *server) bool { has, _ := s.has(v); return has }
 		if (w.state.Slots[v.slot].Group == g.ID || holds(from)) && !holds(w.servers[p.To]) {
-			v.excused = v.excused || forced || !v.durable && !slices.ContainsFunc(healthy, holds)
+			v.excused = v.excused || forced || !v.durable && (v.group == g.ID || w.state.Slots[v.slot].Group != g.ID) && !slices.ContainsFunc(healthy, holds)
 		}
 		v.durable = v.durable && !holds(from) // a second failure may lose it before the group has enough copies again
 	}

@@ -282,7 +282,7 @@ func (w *world) quorumLost() bool {
 	return 2*left <= s.Voters()
 }
 
-// recoverQuorum follows recovery.md: it stops all nodes, and runs codis recover on the one with the newest log.
+// recoverQuorum follows recovery.md: it stops all nodes, recovers the one with the newest log, and resets the others.
 func (w *world) recoverQuorum() {
 	for _, m := range w.machines[:w.Machines+w.Standby] {
 		release := locked(w, func() func() { m.killNode(); return m.hold() })
@@ -290,6 +290,13 @@ func (w *world) recoverQuorum() {
 	}
 	time.Sleep(10 * time.Second)
 	var newest *raftstore.Recovery
+	defer w.do(func() { // after the directories are closed
+		for _, m := range w.machines[:w.Machines+w.Standby] {
+			if newest != nil && m.id != newest.NodeID {
+				m.reset()
+			}
+		}
+	})
 	for _, m := range w.machines[:w.Machines+w.Standby] {
 		dir, s := locked(w, m.config).Dir, w.current()
 		r, err := raftstore.OpenRecovery(raftstore.RecoveryConfig{Dir: dir, Who: operatorName, Logger: slog.New(slog.DiscardHandler), LockTimeout: time.Second})

@@ -25,12 +25,9 @@ type Mutant struct {
 
 const mutantSwitch = `package %s
 
-import (
-	"os"
-	"strings"
-)
+import "os"
 
-func mutant(name string) bool { return strings.Contains("|"+os.Getenv("MUTANT")+"|", "|"+name+"|") }
+func mutant(name string) bool { return os.Getenv("MUTANT") == name }
 
 func zeroIf[T any](yes bool, value T) (zero T) {
 	if yes {
@@ -40,8 +37,8 @@ func zeroIf[T any](yes bool, value T) (zero T) {
 }
 `
 
-// BuildMutants returns a test binary of the current package with all mutants. The variable MUTANT selects them by name, separated by "|".
-func BuildMutants(t *testing.T, mutants []Mutant) string {
+// Mutants builds the current package once with all mutants, and tests each of them.
+func Mutants(t *testing.T, mutants []Mutant) {
 	t.Helper()
 	dir, err := os.Getwd()
 	if err != nil {
@@ -85,13 +82,7 @@ func BuildMutants(t *testing.T, mutants []Mutant) string {
 	if out, err := exec.CommandContext(t.Context(), "go", "test", "-c", "-overlay", overlayFile, "-o", binary, ".").CombinedOutput(); err != nil {
 		t.Fatalf("build the mutants: %v: %s", err, out)
 	}
-	return binary
-}
-
-// Mutants builds the current package once with all mutants, and tests each of them.
-func Mutants(t *testing.T, mutants []Mutant) {
-	t.Helper()
-	binary, sound := BuildMutants(t, mutants), map[string]bool{}
+	sound := map[string]bool{}
 	for _, m := range mutants {
 		for _, args := range m.Caught {
 			t.Run(m.Name+" "+args, func(t *testing.T) {
