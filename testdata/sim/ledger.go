@@ -165,6 +165,9 @@ func (w *world) promoted(g topology.Group, p topology.Promotion) {
 		holds := func(s *server) bool { has, _ := s.has(v); return has }
 		if (w.state.Slots[v.slot].Group == g.ID || holds(from)) && !holds(w.servers[p.To]) {
 			v.excused = v.excused || forced || !v.durable && (v.group == g.ID || w.state.Slots[v.slot].Group != g.ID) && !slices.ContainsFunc(healthy, holds)
+			if !v.excused && w.state.Slots[v.slot].Group == g.ID && slices.Contains(healthy, from) && holds(from) { // even if it returns later
+				w.violate("lost writes", "group %d has replaced a healthy master with a server that lacks %s", g.ID, v.key)
+			}
 		}
 		v.durable = v.durable && !holds(from) // a second failure may lose it before the group has enough copies again
 	}

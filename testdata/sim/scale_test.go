@@ -13,7 +13,7 @@ var (
 	groups   = flag.Int("groups", 20, "the number of groups in TestManyGroupsFailOver")
 )
 
-// TestManyGroupsFailOver kills a tenth of the masters at once. It logs the idle cluster's traffic and the time until all are replaced.
+// TestManyGroupsFailOver kills a tenth of the masters at once. It logs the cluster's traffic before that, and the time until all are replaced.
 func TestManyGroupsFailOver(t *testing.T) {
 	inBubble(t, func(dir string) {
 		w, stop := newWorld(dir, 1, Layout{Machines: min(*machines, *groups/4), Groups: *groups, Replicas: 1, External: true})
