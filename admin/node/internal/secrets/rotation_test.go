@@ -377,6 +377,7 @@ func TestRemovedMachineGetsNoWrites(t *testing.T) {
 	t.Cleanup(func() { _ = syscall.Kill(int(*frozen.PID), syscall.SIGKILL) })
 	s.Nodes[others[0].Node].Kill()
 	s.Run("node remove --force " + others[0].Node)
+	nodetest.Must(t, os.Remove(filepath.Join(s.Nodes[others[0].Node].Dir, "servers", "password"))) // s.Password would find it after the rotation
 	nodetest.WaitText(t, addr, "CODIS.HISTORY", "disconnected former replicas", frozen.Addr)
 	s.Await("the leader to give up stopping it", func(f admin.Fleet) bool { return len(nodetest.MachineOf(f, others[0].Node).Servers) == 0 })
 	nodetest.Must(t, syscall.Kill(int(*frozen.PID), syscall.SIGCONT))
