@@ -136,7 +136,7 @@ func (gd guard) whyNot(g topology.Group) string {
 
 // guarded plans the maintenance of the restart guard, and raises a notice if the guard is unavailable.
 func (d *decision) guarded() {
-	if d.master.At.After(d.o.since) && d.reportStrangers() {
+	if d.master.At.After(d.o.since) && d.reportUnknownReplicas() {
 		d.add(action{step: stepEvict, addr: d.g.Master})
 	} else if len(d.g.Servers) > 1 && d.recorded.RunID != "" {
 		d.add(action{step: stepGuard, addr: d.g.Master})

@@ -80,7 +80,7 @@ var steps = [...]struct {
 	stepHandOver:  {"switch over to the primary site", (*reconciler).handOverGroup},
 	stepTakeOver:  {"take over from a lost site", (*reconciler).takeOverGroup},
 	stepAdopt:     {"keep a returned master", (*reconciler).adoptMaster},
-	stepEvict:     {"disconnect former replicas", (*reconciler).evictStrangers},
+	stepEvict:     {"disconnect former replicas", (*reconciler).evictFormerReplicas},
 }
 
 // rest returns the delay after a successful step before the same action may run again.

@@ -125,14 +125,14 @@ func closeForeign(ctx context.Context, c *resp.Client, s *topology.State, g topo
 	if err != nil {
 		return err
 	}
-	strangers := slices.ContainsFunc(redis.ParseFacts("", resp.ParseInfo(replies[1].Text())).Followers, func(addr string) bool {
+	unknown := slices.ContainsFunc(redis.ParseFacts("", resp.ParseInfo(replies[1].Text())).Followers, func(addr string) bool {
 		return !strings.HasSuffix(addr, ":0") && !slices.ContainsFunc(g.Servers, func(v topology.Server) bool { return v.Addr == addr })
 	})
 	var kills [][]string
 	for line := range strings.Lines(replies[0].Text()) {
 		client := redis.ClientFields(line)
 		old, link := strings.Contains("\n"+before.Text(), "\nid="+client["id"]+" "), strings.Contains(client["flags"], "S")
-		if old && client["user"] == "default" && !strings.Contains(client["flags"], "M") && (strangers || !link) && !belongs(s, client["name"]) {
+		if old && client["user"] == "default" && !strings.Contains(client["flags"], "M") && (unknown || !link) && !belongs(s, client["name"]) {
 			kills = append(kills, []string{"CLIENT", "KILL", "ID", client["id"]})
 		}
 	}

@@ -391,10 +391,10 @@ func TestRemovedMachineGetsNoWrites(t *testing.T) {
 
 	t.Log("a replica with the server password is reported, and disconnected by a rotation")
 	_, port, _ := strings.Cut(master, ":")
-	stranger := resptest.StartRedis(t, "--replicaof", "127.0.0.1", port, "--masterauth", s.Password())
-	nodetest.AwaitWarning(t, addr, "unknown-replica", stranger.Addr)
+	foreign := resptest.StartRedis(t, "--replicaof", "127.0.0.1", port, "--masterauth", s.Password())
+	nodetest.AwaitWarning(t, addr, "unknown-replica", foreign.Addr)
 	s.Run("secret rotate servers")
-	nodetest.WaitFor(t, "its link to close", func() error { return nodetest.Lacks(stranger.Do(t, "INFO", "replication"), "master_link_status:down") })
+	nodetest.WaitFor(t, "its link to close", func() error { return nodetest.Lacks(foreign.Do(t, "INFO", "replication"), "master_link_status:down") })
 	awaitReplicas(1)
 }
 

@@ -11,9 +11,9 @@ import (
 	"codis/raftstore/topology"
 )
 
-// strangers returns the announced addresses of the master's replicas that are not in the group. It omits the servers that a member
+// unknownReplicas returns the announced addresses of the master's replicas that are not in the group. It omits the servers that a member
 // node is about to stop, and returns nil if all of them could be members behind NAT.
-func strangers(s *topology.State, g topology.Group, seen map[string]probe.Health) []string {
+func unknownReplicas(s *topology.State, g topology.Group, seen map[string]probe.Health) []string {
 	left := slices.DeleteFunc(slices.Clone(seen[g.Master].Followers), func(addr string) bool {
 		return slices.ContainsFunc(s.Fleet.Servers, func(m topology.ManagedServer) bool { return m.Addr == addr && s.Nodes[m.Node].ID != "" })
 	})
@@ -32,9 +32,9 @@ func strangers(s *topology.State, g topology.Group, seen map[string]probe.Health
 	return left
 }
 
-// reportStrangers raises a notice for replicas that are not in the group, and reports whether the cluster should disconnect them.
-func (d *decision) reportStrangers() (evict bool) {
-	list := strangers(d.s, d.g, d.o.seen)
+// reportUnknownReplicas raises a notice for replicas that are not in the group, and reports whether the cluster should disconnect them.
+func (d *decision) reportUnknownReplicas() (evict bool) {
+	list := unknownReplicas(d.s, d.g, d.o.seen)
 	if list == nil {
 		return false
 	}
@@ -47,9 +47,9 @@ func (d *decision) reportStrangers() (evict bool) {
 	return evict
 }
 
-// evictStrangers disconnects the former members of a group, which still have the guard's password. A master does not show which
+// evictFormerReplicas disconnects the former members of a group, which still have the guard's password. A master does not show which
 // connection belongs to which replica, so the members reconnect too, with a new password.
-func (r *reconciler) evictStrangers(ctx context.Context, a action) error {
+func (r *reconciler) evictFormerReplicas(ctx context.Context, a action) error {
 	ctx, cancel := context.WithTimeout(ctx, 4*r.c.cfg.StepTimeout)
 	defer cancel()
 	s := r.c.store.State()
@@ -64,7 +64,7 @@ func (r *reconciler) evictStrangers(ctx context.Context, a action) error {
 		return redis.Explain(a.addr, err)
 	}
 	seen := r.c.cfg.Watcher.Snapshot()
-	list := strangers(s, g, seen)
+	list := unknownReplicas(s, g, seen)
 	members := slices.DeleteFunc(slices.Clone(seen[g.Master].Followers), func(addr string) bool { return slices.Contains(list, addr) })
 	guarded := slices.DeleteFunc(strings.Fields(links.Text()), func(field string) bool { return field != "user="+guardUser })
 	// Closing the links would restart a full synchronization.
@@ -79,6 +79,6 @@ func (r *reconciler) evictStrangers(ctx context.Context, a action) error {
 	if _, err := c.Do(ctx, "CLIENT", "KILL", "USER", guardUser); err != nil {
 		return redis.Explain(a.addr, err)
 	}
-	r.noteOnce(ctx, "strangers", slog.LevelWarn, "disconnected former replicas from its master: "+strings.Join(list, ", "))
+	r.noteOnce(ctx, "former replicas", slog.LevelWarn, "disconnected former replicas from its master: "+strings.Join(list, ", "))
 	return nil
 }
