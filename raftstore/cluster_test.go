@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -39,7 +40,7 @@ type node struct {
 func testConfig(tb testing.TB, id string) Config {
 	cfg := DefaultConfig()
 	cfg.ID, cfg.Dir = id, filepath.Join(tb.TempDir(), id)
-	cfg.PeerAddr, cfg.Version, cfg.Secret = "127.0.0.1:0", "1.0", "hush"
+	cfg.PeerAddr, cfg.Version, cfg.Secret = freeAddr(tb), "1.0", "hush"
 	cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaseTimeout = 5*time.Second, 5*time.Second, 5*time.Second
 	cfg.PeerTimeout, cfg.ReconcileInterval = 5*time.Second, 100*time.Millisecond
 	cfg.RetryMin, cfg.RetryMax = 10*time.Millisecond, 200*time.Millisecond
@@ -51,6 +52,9 @@ func testConfig(tb testing.TB, id string) Config {
 	}
 	return cfg
 }
+
+// freeAddr returns an address that nothing else can take while its node is stopped.
+func freeAddr(tb testing.TB) string { return "127.0.0.1:" + strconv.Itoa(resptest.FreePort(tb)) }
 
 // newNode returns an unopened node. Its client port is already listening, so that it can serve as a join address.
 func newNode(tb testing.TB, id string, join ...*node) *node {
@@ -67,7 +71,7 @@ func newNode(tb testing.TB, id string, join ...*node) *node {
 // listen opens a client port that serves CODIS.PEER.
 func (n *node) listen() {
 	n.tb.Helper()
-	ln := resptest.Listen(n.tb, "tcp", "127.0.0.1:0")
+	ln := resptest.Listen(n.tb, "tcp", freeAddr(n.tb))
 	n.client, n.cfg.ClientAdvertise = ln, ln.Addr().String()
 	server := redcon.NewServer("", func(conn redcon.Conn, cmd redcon.Command) {
 		store := n.store.Load()
@@ -99,7 +103,6 @@ func (n *node) tryOpen() error {
 		return err
 	}
 	n.Store = store
-	n.cfg.PeerAddr = store.self.PeerAddr // reuse the port after a restart
 	n.store.Store(store)
 	return nil
 }

@@ -51,7 +51,7 @@ func TestLeaderDetectsCopy(t *testing.T) {
 	n.cfg.Logger = slog.New(log)
 	copied.cfg.Logger = n.cfg.Logger
 	// Change the original's address, so that neither process finds the other through the table.
-	n.cfg.PeerAddr = "127.0.0.1:0"
+	n.cfg.PeerAddr = freeAddr(t)
 	c.route(n.open())
 	switch err := copied.tryOpen(); {
 	case err == nil:

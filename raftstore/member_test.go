@@ -142,7 +142,7 @@ func TestNewAddress(t *testing.T) {
 		moved.client.Close()
 		moved.listen()
 		moved.cfg.HTTPAdvertise = moved.cfg.ClientAdvertise
-		moved.cfg.PeerAddr, moved.cfg.Join, moved.cfg.Version, moved.cfg.Zone = "127.0.0.1:0", nil, "1.1", "z2"
+		moved.cfg.PeerAddr, moved.cfg.Join, moved.cfg.Version, moved.cfg.Zone = freeAddr(t), nil, "1.1", "z2"
 		moved.open()
 		resptest.WaitFor(t, "the table to say where the node is", func() bool {
 			for _, n := range nodes {
@@ -167,7 +167,7 @@ func TestAllAddressesChange(t *testing.T) {
 	nodes := newClusterWith(t, 3, fastElections)
 	for _, n := range nodes {
 		n.kill()
-		n.cfg.PeerAddr = "127.0.0.1:0"
+		n.cfg.PeerAddr = freeAddr(t)
 		n.cfg.Join = nil
 		for _, other := range others(nodes, n) {
 			n.cfg.Join = append(n.cfg.Join, other.client.Addr().String())

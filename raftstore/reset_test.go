@@ -49,7 +49,7 @@ func TestResetNodeReplacesItsMembership(t *testing.T) {
 		{"damaged log", func() { n.overwrite(raftFile) }},
 		{"damaged identity", func() { n.overwrite(nodeFile) }},
 		{"missing identity", func() { os.Remove(filepath.Join(n.cfg.Dir, nodeFile)) }},
-		{"new address and ID", func() { n.cfg.PeerAddr, n.cfg.ID = "127.0.0.1:0", "renamed" }},
+		{"new address and ID", func() { n.cfg.PeerAddr, n.cfg.ID = freeAddr(t), "renamed" }},
 		{"no ID flag", func() { n.cfg.ID = "" }},
 		{"nothing readable", func() { n.overwrite(raftFile, nodeFile); n.cfg.Join = []string{nodes[1].cfg.ClientAdvertise} }},
 	} {

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -127,14 +126,9 @@ func TestJSONOutputIsValid(t *testing.T) {
 }
 
 func TestAddrList(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	dead := ln.Addr().String()
+	dead := fmt.Sprint("127.0.0.1:", resptest.FreePort(t))
 	live := startNode(t, "")
 	server := resptest.StartRedis(t).Addr
-	ln.Close() // close it only now, so that neither server can reuse its port
 	tests := []struct {
 		name, addr string
 		code       int

@@ -266,11 +266,12 @@ func (c *cluster) waitFollows(addr string) {
 	})
 }
 
-// caughtUp waits until all replicas have the master's writes. It writes first, because WAIT covers only its own connection.
+// caughtUp waits until all replicas have the master's writes. It writes first, because WAIT covers only its own connection. The
+// transaction keeps the key out of the probes' counts.
 func (c *cluster) caughtUp() {
 	c.tb.Helper()
 	at, want := c.servers[c.group().Master].Client(c.tb), fmt.Sprint(len(c.others()))
-	for _, args := range [][]string{{"SET", "caught-up", "x"}, {"DEL", "caught-up"}, {"WAIT", want, "10000"}} {
+	for _, args := range [][]string{{"MULTI"}, {"SET", "caught-up", "x"}, {"DEL", "caught-up"}, {"EXEC"}, {"WAIT", want, "10000"}} {
 		if got, err := at.Do(c.tb.Context(), args...); err != nil || args[0] == "WAIT" && got.Text() != want {
 			c.tb.Fatalf("%s: %s replicas have caught up, %v", args[0], got.Text(), err)
 		}
