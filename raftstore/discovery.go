@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/raft"
 	"github.com/tidwall/redcon"
 
 	"codis/raftstore/lease"
@@ -39,6 +38,9 @@ type greeting struct {
 	// Removed tells the requester that it is no longer a member: it is absent from Raft's configuration and from a table at least
 	// as new as its own. It is set only in replies.
 	Removed bool `json:"removed,omitempty"`
+	// Confirm is set by a requester that has joined but has no table that lists it yet, so that its epoch proves nothing. In the
+	// reply, it means that the responder is the leader and its table is current.
+	Confirm bool `json:"confirm,omitempty"`
 	// Copied tells the requester that the leader has already accepted another process with the same node identity. It is set only
 	// in replies.
 	Copied bool `json:"twin,omitempty"`
@@ -74,8 +76,8 @@ func (ds *discovery) announce() {
 
 // announceOnce reports whether there is a leader and this node's entry is current.
 func (ds *discovery) announceOnce() bool {
-	if !ds.local.joined.Load() {
-		return true // joining has its own loop
+	if !ds.local.joined.Load() && (ds.local.current().Phase != phaseMember || ds.leaderID() != "") {
+		return true // joining has its own loop, and the leader sends the table
 	}
 	wrong := ds.outdated()
 	if ds.leaderID() == "" {
@@ -122,13 +124,18 @@ func (ds *discovery) greetAll() {
 	defer cancel()
 	var greeted sync.WaitGroup
 	var missed atomic.Bool
-	for id := range ds.state().Nodes {
+	hello, ids := ds.newGreeting(), slices.Collect(maps.Keys(ds.state().Nodes))
+	if hello.Confirm {
+		ids = ds.peers.addresses.reportedIDs()
+		missed.Store(true)
+	}
+	for _, id := range ids {
 		if id == ds.self.ID {
 			continue
 		}
 		greeted.Go(func() {
 			var reply greeting
-			if err := ds.peers.callJSON(ctx, &reply, id, "ANNOUNCE", encodeMessage(ds.newGreeting())); !ds.handleReply(ctx, reply, err) {
+			if err := ds.peers.callJSON(ctx, &reply, id, "ANNOUNCE", encodeMessage(hello)); !ds.handleReply(ctx, hello, reply, err) {
 				missed.Store(true)
 			}
 		})
@@ -138,13 +145,13 @@ func (ds *discovery) greetAll() {
 		return
 	}
 	for _, addr := range ds.cfg.Join {
-		reply, err := ds.greetAt(ctx, addr)
-		ds.handleReply(ctx, reply, err)
+		reply, err := ds.greetAt(ctx, addr, hello)
+		ds.handleReply(ctx, hello, reply, err)
 	}
 }
 
 // greetAt greets the node at a client address.
-func (ds *discovery) greetAt(ctx context.Context, addr string) (reply greeting, err error) {
+func (ds *discovery) greetAt(ctx context.Context, addr string, hello greeting) (reply greeting, err error) {
 	found, err := ds.peers.lookUpMember(ctx, addr)
 	if err != nil {
 		return reply, err
@@ -154,19 +161,19 @@ func (ds *discovery) greetAt(ctx context.Context, addr string) (reply greeting, 
 		return reply, err
 	}
 	defer c.Close()
-	err = callOn(ctx, c, &reply, "ANNOUNCE", encodeMessage(ds.newGreeting()))
+	err = callOn(ctx, c, &reply, "ANNOUNCE", encodeMessage(hello))
 	return reply, err
 }
 
 // handleReply processes the reply to a greeting and reports whether there was one.
-func (ds *discovery) handleReply(ctx context.Context, reply greeting, err error) bool {
+func (ds *discovery) handleReply(ctx context.Context, hello, reply greeting, err error) bool {
 	if err != nil {
 		if ctx.Err() == nil {
 			ds.log.Debug("cannot reach a peer", "error", err)
 		}
 		return false
 	}
-	if reply.Removed {
+	if reply.Removed && (reply.Confirm || !hello.Confirm) {
 		ds.local.leave(ErrRemoved)
 		return true
 	}
@@ -187,7 +194,9 @@ func (ds *discovery) handleReply(ctx context.Context, reply greeting, err error)
 }
 
 func (ds *discovery) newGreeting() greeting {
-	return greeting{announcement: announcement{Node: ds.self, Starts: ds.local.current().Starts}, Run: ds.local.runID, Epoch: ds.state().Epoch, Heard: ds.peers.addresses.known()}
+	listed := ds.local.joined.Load() // before the epoch is read
+	return greeting{announcement: announcement{Node: ds.self, Starts: ds.local.current().Starts}, Run: ds.local.runID, Epoch: ds.state().Epoch,
+		Heard: ds.peers.addresses.known(), Confirm: !listed}
 }
 
 // learn records the addresses in a greeting. Addresses relayed by other nodes are safe to use, because the handshake verifies each
@@ -202,14 +211,18 @@ func (ds *discovery) learn(g greeting) {
 }
 
 // serveAnnounce handles ANNOUNCE.
-func (ds *discovery) serveAnnounce(_ context.Context, conn redcon.Conn, args [][]byte) (any, error) {
+func (ds *discovery) serveAnnounce(ctx context.Context, conn redcon.Conn, args [][]byte) (any, error) {
 	var g greeting
 	if len(args) != 1 || json.Unmarshal(args[0], &g) != nil || callerOf(conn) != g.Node.ID {
 		return nil, errArguments
 	}
 	ds.local.logDuplicate(g)
-	state := ds.state()
 	reply := ds.newGreeting()
+	reply.Confirm = g.Confirm && ds.leadership.confirm(ctx) == nil
+	state := ds.state()
+	if state.Epoch > g.Epoch {
+		reply.Table = slices.Collect(maps.Values(state.Nodes))
+	}
 	if known := state.Nodes[g.Node.ID]; known.Incarnation != g.Node.Incarnation {
 		// A table older than the requester's proves nothing, since it may predate the join. If another node now has the ID, the
 		// requester was removed, because an ID is reused only after it has left Raft's configuration.
@@ -220,9 +233,6 @@ func (ds *discovery) serveAnnounce(_ context.Context, conn redcon.Conn, args [][
 	if leases := ds.leadership.leases.Load(); leases != nil && leases.refusesCopy(g) {
 		reply.Copied = true
 		return reply, nil
-	}
-	if state.Epoch > g.Epoch {
-		reply.Table = slices.Collect(maps.Values(state.Nodes))
 	}
 	ds.learn(g)
 	return reply, nil
@@ -235,111 +245,4 @@ type announcement struct {
 	Starts uint64 `json:"starts"`
 	// firstHand overrides that order, since a copy of the directory may have been opened more often.
 	firstHand bool
-}
-
-// addresses collects candidate peer addresses from the table, the Raft log, announcements, and newer tables of peers. They may
-// be stale; the peer handshake verifies them.
-type addresses struct {
-	table *table
-
-	// mu guards the fields below.
-	mu        sync.Mutex
-	announced map[string]announcement  // from the nodes' own announcements
-	reported  map[string]topology.Node // from peers' tables
-	// initial is the table at startup. logged is that table with the rest of the Raft log applied.
-	initial, logged *topology.State
-}
-
-func newAddresses(t *table) *addresses {
-	return &addresses{table: t, announced: map[string]announcement{}, reported: map[string]topology.Node{}}
-}
-
-// learn stores the newest announcement of each node.
-func (a *addresses) learn(announcements ...announcement) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, s := range announcements {
-		old, ok := a.announced[s.Node.ID]
-		if !ok || old.Node.Incarnation != s.Node.Incarnation || old.Starts < s.Starts || s.firstHand {
-			a.announced[s.Node.ID] = s
-		}
-	}
-	members := a.table.state.Load().Nodes
-	if len(a.announced) > len(members)+len(a.reported)+maxNonMembers {
-		maps.DeleteFunc(a.announced, func(id string, _ announcement) bool { return members[id].ID == "" && a.reported[id].ID == "" })
-	}
-}
-
-// maxNonMembers is the maximum number of remembered nodes that are not in the table. Such nodes may have just joined, but without a
-// limit, removed nodes would be gossiped forever.
-const maxNonMembers = 256
-
-// learnTable remembers the nodes of a peer's table.
-func (a *addresses) learnTable(nodes ...topology.Node) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if len(a.reported) > len(a.table.state.Load().Nodes)+len(nodes)+maxNonMembers {
-		clear(a.reported)
-	}
-	for _, node := range nodes {
-		a.reported[node.ID] = node
-	}
-}
-
-// learnLog scans the Raft log for nodes that joined or changed address after the table was last saved. Raft may need their votes
-// before it can apply the entries that contain their addresses. The entries may be uncommitted, so the result is never published.
-func (a *addresses) learnLog(logs raft.LogStore) {
-	initial := a.table.state.Load()
-	state := replay(initial, logs) // errors are reported later, by Raft or the FSM
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for id, node := range state.Nodes {
-		if node != initial.Nodes[id] {
-			a.reported[id] = node
-		}
-	}
-	a.initial, a.logged = initial, state
-}
-
-// replay applies the readable entries that follow a state, including uncommitted ones.
-func replay(state *topology.State, logs raft.LogStore) *topology.State {
-	first, _ := logs.FirstIndex()
-	var entry raft.Log
-	for index := max(first, state.Epoch+1); logs.GetLog(index, &entry) == nil; index++ {
-		if c, err := topology.DecodeCommand(entry.Data); entry.Type == raft.LogCommand && err == nil {
-			state, _ = topology.Apply(state, index, c)
-		}
-	}
-	return state
-}
-
-// known returns the stored announcements, for relaying to peers.
-func (a *addresses) known() []announcement {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return slices.Collect(maps.Values(a.announced))
-}
-
-// find returns one record for each known address of a node. For a member, it omits records of other incarnations.
-func (a *addresses) find(id string) []topology.Node {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	var found []topology.Node
-	state := a.table.state.Load()
-	if state == a.initial && a.logged.Nodes[id].ID != "" {
-		state = a.logged // the node may have been replaced
-	}
-	known, member := state.Nodes[id]
-	if member {
-		found = append(found, known)
-	}
-	for _, node := range []topology.Node{a.announced[id].Node, a.reported[id]} {
-		if node.ID == "" || member && node.Incarnation != known.Incarnation {
-			continue
-		}
-		if !slices.ContainsFunc(found, func(other topology.Node) bool { return other.PeerAddr == node.PeerAddr }) {
-			found = append(found, node)
-		}
-	}
-	return found
 }
