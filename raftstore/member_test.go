@@ -76,6 +76,36 @@ func TestRemovedWhileDown(t *testing.T) {
 	}
 }
 
+// TestOutdatedVoterElectsANewMember needs the vote of a node that has missed the joining of both other survivors.
+func TestOutdatedVoterElectsANewMember(t *testing.T) {
+	t.Parallel()
+	founders, leader, outdated := withDeadFollower(t, 3)
+	survivors := []*node{outdated}
+	for _, id := range []string{"n4", "n5"} {
+		survivors = append(survivors, newNode(t, id, leader).open())
+	}
+	resptest.WaitFor(t, "five voters", func() bool { return survivors[1].State().Voters() == 5 && survivors[2].State().Voters() == 5 })
+	for _, n := range founders {
+		n.kill()
+	}
+	outdated.open()
+	mustPropose(t, leaderOf(t, survivors), group(1))
+}
+
+// TestRemovedBeforeItsFirstTable removes a node whose disk has not accepted any entry since it joined.
+func TestRemovedBeforeItsFirstTable(t *testing.T) {
+	t.Parallel()
+	nodes := newCluster(t, 3)
+	leader := leaderOf(t, nodes)
+	late := newNode(t, "late", others(nodes, leader)[0])
+	late.cfg.BeforeWrite = func() error { return errors.New("no space left on device") }
+	late.open().kill()
+	leader.mustRemove(Removal{ID: "late", Force: true})
+	late.cfg.BeforeWrite = nil
+	late.open()
+	resptest.WaitFor(t, "the removed node to notice", func() bool { return errors.Is(late.Err(), ErrRemoved) })
+}
+
 // TestReplacedWhileDown is like TestRemovedWhileDown, but another node has taken the ID.
 func TestReplacedWhileDown(t *testing.T) {
 	t.Parallel()

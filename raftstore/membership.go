@@ -118,8 +118,7 @@ func vacate(self, primary string, nodes map[string]topology.Node, reachable func
 			return change{transfer, local[0]}, true
 		}
 	case len(remote) > 0 && (leads || len(remote)+1 == topology.MaxVoters):
-		// Unreachable voters go first. One that has missed the promotion of the leader would never vote for it, and if the quorum came
-		// to depend on that voter, no election could succeed again.
+		// Unreachable voters go first, so that the quorum never depends on them.
 		up := reachable(remote)
 		return change{demote, remote[max(0, slices.IndexFunc(remote, func(id string) bool { return !slices.Contains(up, id) }))]}, true
 	}

@@ -185,6 +185,7 @@ func (s *Store) startRaft(hasLog bool) error {
 		return errors.Join(fmt.Errorf("start raft in %s: %w", s.cfg.Dir, err), s.transport.Close())
 	}
 	s.transport.raft.Store(s.raft)
+	s.spawn(func() { s.transport.receive(s.ctx) })
 	s.peers.addresses.learnLog(s.logs) // after Raft has restored the snapshot
 	s.stopRaft = sync.OnceValue(s.raft.Shutdown)
 	s.saver.progress = func() logMark { return logMark{Term: s.raft.CurrentTerm(), Committed: s.raft.CommitIndex()} }
@@ -300,7 +301,7 @@ func (s *Store) newTransport() *transport {
 			Timeout:                 s.cfg.PeerTimeout,
 			MsgpackUseNewTimeFormat: true,
 		}),
-		stalled: s.logs.stalled, unfit: s.logs.unfit, contacts: &s.peers.contacts,
+		stalled: s.logs.stalled, unfit: s.logs.unfit, contacts: &s.peers.contacts, requests: make(chan raft.RPC),
 		remoteLearner: func(id string) bool {
 			nodes := s.state().Nodes
 			n, member := nodes[id]

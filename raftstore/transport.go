@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -60,6 +61,43 @@ type transport struct {
 	raft     atomic.Pointer[raft.Raft] // nil during startup
 	// committed wakes goroutines that wait for entries to commit.
 	committed broadcast
+	// requests carries incoming requests to Raft; see receive.
+	requests chan raft.RPC
+}
+
+// Consumer implements raft.Transport.
+func (t *transport) Consumer() <-chan raft.RPC { return t.requests }
+
+// receive passes incoming requests to Raft until ctx ends.
+func (t *transport) receive(ctx context.Context) {
+	for {
+		select {
+		case rpc := <-t.NetworkTransport.Consumer():
+			switch request := rpc.Command.(type) {
+			case *raft.RequestPreVoteRequest:
+				t.vouchFor(&request.RPCHeader)
+			case *raft.RequestVoteRequest:
+				t.vouchFor(&request.RPCHeader)
+			}
+			select {
+			case t.requests <- rpc:
+			case <-ctx.Done():
+				return
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// vouchFor gives a candidate the ID of a known voter. hashicorp/raft uses the ID only to refuse candidates that are not voters in this
+// node's configuration, which may be outdated. A quorum that includes such a node could then never elect a leader. The Raft
+// dissertation (section 4.1) has no such rule. The vote is recorded by address, and the candidate's log is still checked.
+func (t *transport) vouchFor(candidate *raft.RPCHeader) {
+	servers := t.raft.Load().GetConfiguration().Configuration().Servers
+	if at := slices.IndexFunc(servers, func(s raft.Server) bool { return s.Suffrage == raft.Voter }); at >= 0 {
+		candidate.ID = []byte(servers[at].ID)
+	}
 }
 
 // SetHeartbeatHandler implements raft.Transport. It rejects heartbeats while a write hangs. Otherwise their handlers would block
