@@ -158,13 +158,24 @@ func (d *decision) foreignAlarm(c safety.Copy) Alarm {
 	}
 	masterUsable := d.master.State == probe.StateUp && d.master.RunID == d.recorded.RunID
 	switch {
-	case c.Foreign.Group != 0 && c.Keys > 0: // the other group may need this data, so no command is offered
+	case c.Foreign.Group != 0 && c.Keys > 0 && (c.Addr == d.g.Master || !d.complete(d.s.Groups[c.Foreign.Group])):
+		// The other group may need this data, so no command is offered.
 	case c.Addr == d.g.Master:
 		a = a.WithChoice("if the group should serve this data instead of its own", forceCommand("REPLACE", d.g.ID, c.Addr))
+	case masterUsable && c.Foreign.Group != 0:
+		a = a.WithChoice(fmt.Sprintf("since group %d has all of its servers, if this one should be overwritten", c.Foreign.Group), forceCommand("RESYNC", d.g.ID, c.Addr))
 	case masterUsable:
 		a = a.WithChoice("if this server should be overwritten, after a copy of its data is kept", groupCommand("RESYNC", d.g.ID, c.Addr))
 	}
 	return a
+}
+
+// complete reports whether each of a group's recorded processes is up at its own address.
+func (d *decision) complete(g topology.Group) bool {
+	return !slices.ContainsFunc(g.Servers, func(v topology.Server) bool {
+		h := d.o.seen[v.Addr]
+		return h.State != probe.StateUp || h.RunID != v.RunID
+	})
 }
 
 // inspectIdentity records whether a new process has foreign data.

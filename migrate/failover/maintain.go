@@ -91,6 +91,8 @@ func (d *decision) maintainReplica(h probe.Health) {
 		d.follow(h.Addr, fork, "its replication was suspended")
 	case !d.follows(h):
 		d.follow(h.Addr, fork, "it replicates from "+h.MasterAddr)
+	case h.LinkUp && !d.master.At.Before(h.At) && h.ReplID != d.master.ReplID && h.ReplID != d.master.ReplID2:
+		d.follow(h.Addr, fork, "its master's address has led it to another server")
 	case !h.LinkUp && (fork != nil || d.o.servers[h.Addr].rejoin.held(d.g, h.RunID)):
 		d.follow(h.Addr, fork, "it may have writes that the master lacks")
 	case !h.LinkUp && d.g.Remote(h.Addr):

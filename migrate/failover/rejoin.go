@@ -278,7 +278,7 @@ func (r *reconciler) makeFollow(ctx context.Context, a action) error {
 		}
 		return held
 	}
-	if err := r.follow(ctx, s, a, v.copies[a.addr].runID); err != nil {
+	if err := r.follow(ctx, s, a, v.copies[a.addr]); err != nil {
 		return err
 	}
 	r.c.log.Info("reconfigured a server as a replica", "group", g.ID, "server", a.addr, "master", g.Master, "reason", a.reason)
@@ -321,7 +321,7 @@ func (c dataCopy) awaitsLeader(s *topology.State, g topology.Group) bool {
 
 // follow sends REPLICAOF to the process that admit has approved. It reconnects first, because the backup may have taken a long
 // time.
-func (r *reconciler) follow(ctx context.Context, s *topology.State, a action, runID string) error {
+func (r *reconciler) follow(ctx context.Context, s *topology.State, a action, approved dataCopy) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*r.c.cfg.StepTimeout)
 	defer cancel()
 	_, c, err := r.open(ctx, a)
@@ -331,9 +331,17 @@ func (r *reconciler) follow(ctx context.Context, s *topology.State, a action, ru
 	defer c.Close()
 	g := s.Groups[r.group]
 	master := redis.TargetFor(s, g.ID, g.Master)
-	if now, err := redis.AskRunID(ctx, c); err != nil || now != runID || queryMember(ctx, master).runID != masterProcess(g).runID {
+	now, err := redis.AskRunID(ctx, c)
+	source := queryMember(ctx, master)
+	if err != nil || now != approved.runID || source.runID != masterProcess(g).runID {
 		return errors.Join(tasks.ErrStale, err)
 	}
+	if approved.LinkUp && approved.MasterAddr == g.Master && approved.ReplID != source.ReplID { // REPLICAOF would keep the link to the wrong server
+		if _, err := c.Do(ctx, "CLIENT", "KILL", "TYPE", "master"); err != nil {
+			return redis.Explain(a.addr, err)
+		}
+	}
+	other := groupOfLabel(s, approved.label)
 	// The server may have applied an abandoned promotion, so use the group's epoch, which is higher than that of any such
 	// promotion.
 	if a.login == nil {
@@ -342,7 +350,7 @@ func (r *reconciler) follow(ctx context.Context, s *topology.State, a action, ru
 	err = r.replicateFrom(ctx, c, g.ID, master, *a.login, g.Epoch)
 	if f := (*fenced)(nil); errors.As(err, &f) && g.Remote(a.addr) && s.IsSuccessorEpoch(f.stored) && !r.isTampered(ctx, c, f.stored) {
 		return fmt.Errorf("server %s belongs to a site that has taken over: %w", a.addr, err)
-	} else if errors.As(err, &f) && (a.request != nil && r.isForeignEpoch(ctx, f.stored) || r.isTampered(ctx, c, f.stored)) {
+	} else if errors.As(err, &f) && (other != 0 && other != g.ID || a.request != nil && r.isForeignEpoch(ctx, f.stored) || r.isTampered(ctx, c, f.stored)) {
 		err = r.replicateFrom(ctx, c, g.ID, master, *a.login, f.stored)
 	} else if errors.As(err, &f) && r.isForeignEpoch(ctx, f.stored) {
 		r.noteOnce(ctx, a.addr, slog.LevelWarn, fmt.Sprintf(
