@@ -116,6 +116,8 @@ func (v View) Condition(m topology.ManagedServer) plan.State {
 		return plan.Syncing
 	case m.Addr == g.Master && v.problem(g) == "", v.inSync(m):
 		return plan.Ready
+	case v.Status(m).Lost: // whatever answers at its address is another server
+		return plan.Unavailable
 	case v.held != nil && v.held(m.Addr): // a held replica is not syncing, so it must not delay the syncs of other groups
 		return plan.Behind
 	case !v.stalled[m.ID] && (h.State == probe.StateUnknown || h.State == probe.StateLoading || recorded != h.RunID && h.State.Alive()):
