@@ -89,9 +89,11 @@ func NewTarget(s *topology.State, addr string, own *topology.Credentials) Target
 // Targets returns every server of every group, for Prober.SetServers.
 func Targets(s *topology.State) []Target {
 	var targets []Target
-	for id, g := range s.Groups {
+	for _, g := range s.Groups {
+		t := NewTarget(s, "", g.Auth)
 		for _, server := range g.Servers {
-			targets = append(targets, TargetFor(s, id, server.Addr))
+			t.Addr = server.Addr
+			targets = append(targets, t)
 		}
 	}
 	return targets
