@@ -26,83 +26,108 @@ type victim struct {
 
 // fault describes a kind of fault. begin and the function that it returns are called with the world's mutex held.
 type fault struct {
-	// exclusive faults start or end processes, so a machine has one at a time. harmless ones do not affect servers.
-	exclusive, harmless bool
-	begin               func(v victim) (end func())
+	// exclusive faults start or end processes, so a machine has one at a time.
+	exclusive bool
+	affects   part
+	begin     func(v victim) (end func())
 }
 
+// part is a set of a machine's processes.
+type part uint8
+
+const (
+	theNode part = 1 << iota
+	itsServers
+)
+
 var faults = map[string]fault{
-	"kill-node": {true, true, func(v victim) func() { v.killNode(); return v.hold() }},
-	"stop-node": {true, true, func(v victim) func() {
+	"kill-node": {true, theNode, func(v victim) func() { v.killNode(); return v.hold() }},
+	"stop-node": {true, theNode, func(v victim) func() {
 		if v.node != nil {
 			v.node.stop()
 		}
 		return v.hold()
 	}},
-	"kill-server": {true, false, func(v victim) func() {
+	"kill-server": {true, itsServers, func(v victim) func() {
 		if v.server != nil {
 			v.server.kill()
 		}
 		return func() {}
 	}},
-	"freeze-node":   {true, true, func(v victim) func() { return freeze(v.node) }},
-	"freeze-server": {true, false, func(v victim) func() { return freeze(nil, v.server) }},
-	"freeze":        {true, false, func(v victim) func() { return freeze(v.node, slices.Collect(maps.Values(v.servers))...) }},
-	"power-cut":     {true, false, func(v victim) func() { v.cutPower(false); return v.powerOn }},
-	"wipe":          {true, false, wipe},
-	"swap":          {true, false, swapAddresses},
-	"clone":         {true, true, clone},
-	"skew": {false, true, func(v victim) func() {
+	"freeze-node":   {true, theNode, func(v victim) func() { return freeze(v.node) }},
+	"freeze-server": {true, itsServers, func(v victim) func() { return freeze(nil, v.server) }},
+	"freeze":        {true, theNode | itsServers, func(v victim) func() { return freeze(v.node, slices.Collect(maps.Values(v.servers))...) }},
+	"power-cut":     {true, theNode | itsServers, func(v victim) func() { v.cutPower(false); return v.powerOn }},
+	"wipe":          {true, theNode | itsServers, wipe},
+	"swap":          {true, theNode | itsServers, swapAddresses},
+	"clone":         {true, theNode, clone},
+	"skew": {false, 0, func(v victim) func() {
 		v.skew.Store(int64(pick(v.random, -time.Hour, -5*time.Second, 5*time.Second, time.Hour)))
 		return func() { v.skew.Store(0) }
 	}},
-	"slow-disk": {false, true, func(v victim) func() {
+	"slow-disk": {false, theNode, func(v victim) func() {
 		v.syncDelay.Store(int64(pick(v.random, 100*time.Millisecond, 700*time.Millisecond, 4*time.Second)))
 		return func() { v.syncDelay.Store(0) }
 	}},
-	"cut": {false, true, func(v victim) func() { return v.cut(func(m *machine) bool { return m == v.machine }, nil) }},
-	"cut-pair": {false, true, func(v victim) func() {
+	"stalled-disk": {false, theNode, func(v victim) func() {
+		v.stalled.Store(true)
+		return func() { v.stalled.Store(false) }
+	}},
+	"cut": {false, 0, func(v victim) func() { return v.cut(func(m *machine) bool { return m == v.machine }, nil) }},
+	"cut-pair": {false, 0, func(v victim) func() {
 		return v.cut(func(m *machine) bool { return m == v.machine }, pick(v.random, v.w.machines...))
 	}},
-	"cut-sites": {false, true, func(v victim) func() { return v.cut(func(m *machine) bool { return m.site == "east" }, nil) }},
+	"cut-sites": {false, 0, func(v victim) func() { return v.cut(func(m *machine) bool { return m.site == "east" }, nil) }},
 }
 
-// inject applies a fault, and ends it after its duration.
+// inject applies a fault to each of its victims. Several victims do not recover at the same time.
 func (w *world) inject(step Step, r *rand.Rand) {
-	f := faults[step.Do]
-	var ends []func()
-	w.do(func() {
-		for _, v := range w.victims(step, r) {
-			if w.exclusive || f.exclusive && (v.busy || v.host == nil) {
-				continue
-			}
-			w.note("%s %s %s for %.1f s", step.Do, v.name, step.Links, float64(step.For)/1000)
-			if f.exclusive {
-				ends = append(ends, v.occupy())
-			}
-			if !f.harmless {
-				ends = append(ends, v.faults.begin())
-			}
-			ends = append(ends, f.begin(v), func() { w.note("end of %s %s", step.Do, v.name) })
-		}
-	})
-	time.Sleep(time.Duration(step.For) * time.Millisecond)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	f, duration := faults[step.Do], time.Duration(step.For)*time.Millisecond
 	if step.Do == "wipe" { // a node that is still closing would write to its new directory
-		time.Sleep(5 * time.Second)
+		duration += 5 * time.Second
 	}
-	w.do(func() {
-		for _, end := range slices.Backward(ends) {
-			end()
+	for _, v := range w.victims(step, r) {
+		if w.exclusive || f.exclusive && (v.busy || v.host == nil) {
+			continue
 		}
-	})
+		lasts, ends := duration, []func(){}
+		if step.Target == "all" {
+			lasts += pick(r, 0, 0, 2*time.Second, 10*time.Second)
+		}
+		w.note("%s %s %s for %.1f s", step.Do, v.name, step.Links, lasts.Seconds())
+		if f.exclusive {
+			ends = append(ends, v.occupy())
+		}
+		if f.affects&theNode != 0 {
+			ends = append(ends, v.nodeFaults.begin())
+		}
+		if f.affects&itsServers != 0 {
+			ends = append(ends, v.faults.begin())
+		}
+		ends = append(ends, f.begin(v))
+		w.active.Go(func() {
+			time.Sleep(lasts)
+			w.note("end of %s %s", step.Do, v.name)
+			w.do(func() {
+				for _, end := range slices.Backward(ends) {
+					end()
+				}
+			})
+		})
+	}
 }
 
 func (w *world) victims(step Step, r *rand.Rand) (list []victim) {
-	v := victim{machine: pick(r, w.machines[:w.Machines+w.Standby]...), step: step, random: r}
-	g := w.pickGroup(r)
+	v := victim{machine: pick(r, w.originals...), step: step, random: r}
+	g := w.pickGroup(step, r)
+	if step.Node != 0 {
+		v.machine = w.originals[step.Node-1]
+	}
 	switch step.Target {
 	case "all":
-		for _, v.machine = range w.machines[:w.Machines+w.Standby] {
+		for _, v.machine = range w.originals {
 			list = append(list, v)
 		}
 		return list
@@ -175,7 +200,7 @@ func (m *machine) cutPower(wipe bool) {
 	}
 }
 
-// cut drops the packets between the machines inside a set and those outside, or only one other machine.
+// cut blocks the packets between the machines inside a set and those outside, or only one other machine.
 func (v victim) cut(inside func(*machine) bool, other *machine) (end func()) {
 	direction, ports, _ := strings.Cut(v.step.Links, " ")
 	in := map[string]bool{}
@@ -184,7 +209,11 @@ func (v victim) cut(inside func(*machine) bool, other *machine) (end func()) {
 			in[m.ip] = inside(m)
 		}
 	}
-	calm, heal := v.w.network.begin(), v.w.net.Cut(func(from, to string, port int) bool {
+	block := v.w.net.Cut
+	if direction == "reset" {
+		block = v.w.net.Reject
+	}
+	calm, heal := v.w.network.begin(), block(func(from, to string, port int) bool {
 		fromIn, fromKnown := in[from]
 		toIn, toKnown := in[to]
 		return fromKnown && toKnown && fromIn != toIn && direction != map[bool]string{true: "in", false: "out"}[fromIn] &&

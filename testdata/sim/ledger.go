@@ -49,7 +49,7 @@ func (m *machine) proxy() *proxy {
 
 // runClient writes through a machine's node until the world ends.
 func (w *world) runClient(m *machine) {
-	var successorSince time.Time
+	var successorSince, leasedAt time.Time
 	for n := 0; w.ctx.Err() == nil; n++ {
 		time.Sleep(rand.N(time.Duration(len(w.current().Nodes)) * 100 * time.Millisecond))
 		x := locked(w, m.proxy)
@@ -62,6 +62,7 @@ func (w *world) runClient(m *machine) {
 			if !w.seesSuccessor(x, r.state) {
 				successorSince = time.Now()
 			}
+			w.checkLease(m, x, &leasedAt)
 			if err != nil {
 				return
 			}
@@ -92,6 +93,8 @@ func (w *world) seesSuccessor(x *proxy, s *topology.State) bool {
 
 func (w *world) record(v write) {
 	v.excused = v.cluster != w.state.ClusterID // sites.md: a site that is cut off keeps serving, and loses those writes
+	// The router does not count the acknowledgements of remote or detached replicas, which WAIT includes.
+	v.durable = v.durable && slices.ContainsFunc(w.members(w.state.Groups[v.group].Local()), func(s *server) bool { has, _ := s.has(&v); return has && s.RunID != v.runID })
 	w.ledger.writes = append(w.ledger.writes, &v)
 	if s := w.processes[v.runID]; !s.running() { // it was in flight during the fault
 		w.loseCopy(s, &v, s.wiped)
@@ -111,10 +114,10 @@ func (s *server) has(v *write) (has, synced bool) {
 		return false, false
 	}
 	value, synced := s.Get(v.key)
-	return value != "", synced
+	return value != "" && (synced || !s.dark), synced
 }
 
-// losePower excuses the writes that a machine is about to lose, and that their group has on no other disk.
+// losePower excuses the writes that a machine is about to lose, and that their group has on no other machine.
 func (w *world) losePower(m *machine, wipe bool) {
 	for _, s := range m.servers {
 		for _, v := range w.ledger.writes {
@@ -122,7 +125,7 @@ func (w *world) losePower(m *machine, wipe bool) {
 				w.loseCopy(s, v, wipe)
 			}
 		}
-		s.wiped = wipe
+		s.dark, s.wiped = true, wipe
 	}
 }
 
@@ -133,7 +136,10 @@ func (w *world) loseCopy(s *server, v *write, wipe bool) {
 	v.durable = false
 	for _, g := range w.state.Groups {
 		members := w.members(g.Local())
-		if slices.Contains(members, s) && !slices.ContainsFunc(members, func(other *server) bool { _, synced := other.has(v); return synced && other.m != s.m }) {
+		if slices.Contains(members, s) && !slices.ContainsFunc(members, func(other *server) bool {
+			has, synced := other.has(v)
+			return has && other.m != s.m && (synced || !w.External) // external.md: the order within the last second is an estimate
+		}) {
 			v.excused = true
 		}
 	}
@@ -151,10 +157,11 @@ func (w *world) members(g topology.Group) (list []*server) {
 // promoted excuses the writes that a promotion may lose: all that the new master lacks if an operator has forced it, and otherwise
 // those that no migration has brought, that durability-replicas does not protect, and that no healthy server has.
 func (w *world) promoted(g topology.Group, p topology.Promotion) {
-	if p.Kind == topology.PromotionSwitchover {
+	forced, from := p.Force || strings.HasPrefix(p.Who, operatorName), w.processes[p.FromRunID]
+	overwritten := w.External && g.Rollback != nil // external.md: the restart guard may have been saved to a file
+	if p.Kind == topology.PromotionSwitchover || p.Kind == topology.PromotionReplace && !forced && !overwritten {
 		return
 	}
-	forced, from := p.Force || strings.HasPrefix(p.Who, operatorName), w.processes[p.FromRunID]
 	healthy := slices.DeleteFunc(append(w.members(g.Local()), from), func(s *server) bool {
 		if s == nil || !s.running() || !s.m.faults.calm() || !w.network.calm() {
 			return true
@@ -202,8 +209,12 @@ func (w *world) observe(s *topology.State) {
 		}
 	}
 	for id, g := range s.Groups {
-		if before := was.Groups[id]; before.Promotion != nil && g.Promoted == before.Promotion.Epoch {
+		before := was.Groups[id]
+		if before.Promotion != nil && g.Promoted == before.Promotion.Epoch {
 			w.promoted(before, *before.Promotion)
+		}
+		if p := g.Promotion; p != nil && (before.Promotion == nil || before.Promotion.Epoch != p.Epoch) {
+			w.awaitPromotion(g)
 		}
 	}
 	for kind := range w.triggers {

@@ -52,24 +52,27 @@ type machine struct {
 	rejoins bool
 	// failure is why the node last failed to start or to run.
 	failure error
-	// faults tracks what has affected the machine's servers.
-	faults          disturbance
-	skew, syncDelay atomic.Int64
+	// faults tracks what has affected the machine's servers, and nodeFaults what has affected its node.
+	faults, nodeFaults disturbance
+	skew, syncDelay    atomic.Int64
+	// stalled blocks the node's writes to its disk.
+	stalled atomic.Bool
 }
 
 type nodeProcess struct {
 	*network.Process
-	stop   context.CancelFunc
-	killed atomic.Bool
-	proxy  *proxy // nil until the node has started
+	started time.Time
+	stop    context.CancelFunc
+	killed  atomic.Bool
+	proxy   *proxy // nil until the node has started
 }
 
 type server struct {
 	*model.Server
 	m   *machine
 	pid int
-	// wiped is set when its files are lost.
-	wiped bool
+	// dark is set when it has lost power, and wiped when its files are lost.
+	dark, wiped bool
 	// release unlocks the directory of a managed server, and reports its exit.
 	release func()
 }
@@ -154,7 +157,7 @@ func (m *machine) config() config.Config {
 	if !m.w.External {
 		c.Servers = config.Servers{Count: 2 + (m.w.Groups+1)*(m.w.Replicas+1), Port: managedPort}
 	}
-	for _, other := range m.w.machines[:min(len(m.w.machines), 6)] {
+	for _, other := range m.w.machines[:min(len(m.w.machines), founders)] {
 		if other.id != m.id {
 			c.Join = append(c.Join, other.addr(clientPort))
 		}
@@ -171,7 +174,7 @@ func (m *machine) startNode() {
 		return
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	p, cfg := &nodeProcess{Process: m.host.Spawn(), stop: stop}, m.config()
+	p, cfg := &nodeProcess{Process: m.host.Spawn(), started: time.Now(), stop: stop}, m.config()
 	m.node, m.closing = p, p
 	go func() {
 		<-ctx.Done()
@@ -206,9 +209,14 @@ func (m *machine) runNode(ctx context.Context, p *nodeProcess, cfg config.Config
 		Network: p.Process, Launcher: launcher{m, p}, PollFiles: true,
 		Clock: func() int64 { return origin + int64(rate*float64(time.Since(booted))) },
 		BeforeWrite: func() error {
-			select {
-			case <-time.After(200*time.Microsecond + time.Duration(m.syncDelay.Load())):
-			case <-ctx.Done():
+			for delay := 200*time.Microsecond + time.Duration(m.syncDelay.Load()); ctx.Err() == nil; delay = time.Second {
+				select {
+				case <-time.After(delay):
+				case <-ctx.Done():
+				}
+				if !m.stalled.Load() {
+					break
+				}
 			}
 			if !p.Running() {
 				return syscall.EIO

@@ -1,11 +1,11 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"regexp"
@@ -14,68 +14,99 @@ import (
 	"time"
 
 	"codis/admin"
-	"codis/raftstore"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
 
-const (
-	operatorName = "operator"
-	// selfHealing is how long the cluster gets before the operator intervenes, and convergence how long it gets in all.
-	selfHealing, convergence = 90 * time.Second, 6 * time.Minute
-)
+const operatorName = "operator"
+
+// action is one step of the operator, who uses the node on the machine at, or any ready one if that is nil.
+type action struct {
+	*world
+	at     *machine
+	step   Step
+	random *rand.Rand
+}
 
 // operations are the operator's actions. A refusal is not a violation.
-var operations = map[string]func(w *world, r *rand.Rand){
-	"switchover": func(w *world, r *rand.Rand) {
-		g := locked(w, func() topology.Group { return w.pickGroup(r) })
-		w.run(nil, "CODIS.GROUP PROMOTE %d %s", g.ID, pickReplica(r, g.Local()))
+var operations = map[string]func(a action){
+	"switchover": func(a action) {
+		g := locked(a.world, func() topology.Group { return a.pickGroup(a.step, a.random) })
+		a.run("CODIS.GROUP PROMOTE %d %s", g.ID, pickReplica(a.random, g.Local()))
 	},
-	"migrate": func(w *world, r *rand.Rand) {
-		first := r.IntN(4) * 256
-		w.run(nil, "CODIS.MIGRATE %d %d %d", first, first+255, w.current().Slots[first].Group%len(w.current().Groups)+1)
+	"migrate": func(a action) {
+		first := a.random.IntN(4) * 256
+		if s := a.current(); s.Slots[first].Group == a.step.Group && s.Slots[first^512].Group != a.step.Group { // the step concerns the target
+			first ^= 512
+		}
+		a.run("CODIS.MIGRATE %d %d %d", first, first+255, a.current().Slots[first].Group%len(a.current().Groups)+1)
 	},
-	"cancel": func(w *world, _ *rand.Rand) {
-		for id, job := range w.current().Jobs {
+	"cancel": func(a action) {
+		for id, job := range a.current().Jobs {
 			if !job.State.Finished() {
-				w.run(nil, "CODIS.JOB %d CANCEL", id)
+				a.run("CODIS.JOB %d CANCEL", id)
 			}
 		}
 	},
-	"scale": func(w *world, r *rand.Rand) {
-		w.run(nil, "CODIS.SCALE GROUPS %d REPLICAS %d", 1+r.IntN(3), max(w.Durability, r.IntN(3)))
+	"scale": func(a action) {
+		a.run("CODIS.SCALE GROUPS %d REPLICAS %d", 1+a.random.IntN(3), max(a.Durability, a.random.IntN(3)))
 	},
-	"restart":  func(w *world, _ *rand.Rand) { w.run(nil, "CODIS.SERVER RESTART") },
-	"transfer": func(w *world, r *rand.Rand) { w.run(nil, "CODIS.NODE TRANSFER n%d", 1+r.IntN(w.Machines+w.Standby)) },
-	"rotate":   func(w *world, r *rand.Rand) { w.run(nil, "CODIS.SECRET ROTATE %s", pick(r, "cluster", "servers")) },
-	"remove": func(w *world, r *rand.Rand) { // a node that is down, or a healthy one
-		if s := w.current(); s.Voters() > 2 && len(s.Nodes) == w.Machines+w.Standby {
-			w.follow(nil, [][]string{{"CODIS.NODE", "REMOVE", fmt.Sprint("n", 1+r.IntN(w.Machines+w.Standby)), "FORCE"}})
+	"restart":  func(a action) { a.run("CODIS.SERVER RESTART") },
+	"transfer": func(a action) { a.run("CODIS.NODE TRANSFER %s", a.node()) },
+	"rotate":   func(a action) { a.run("CODIS.SECRET ROTATE %s", pick(a.random, "cluster", "servers")) },
+	"remove": func(a action) { // a node that is down, or a healthy one
+		if s := a.current(); s.Voters() > 2 && len(s.Nodes) == a.Machines+a.Standby {
+			a.follow(nil, [][]string{{"CODIS.NODE", "REMOVE", a.node(), "FORCE"}})
 		}
 	},
-	"drain": func(w *world, r *rand.Rand) {
-		id := 1 + r.IntN(w.Machines)
-		w.run(nil, "CODIS.NODE DRAIN n%d", id)
+	"drain": func(a action) {
+		id := a.node()
+		a.run("CODIS.NODE DRAIN %s", id)
 		time.Sleep(10 * time.Second)
-		w.run(nil, "CODIS.NODE UNDRAIN n%d", id)
+		a.run("CODIS.NODE UNDRAIN %s", id)
 	},
-	"promote-site": func(w *world, _ *rand.Rand) { w.run(nil, "CODIS.SITE PROMOTE %s", w.current().Sites.Standby) },
-	"take-over": func(w *world, _ *rand.Rand) {
-		site := w.current().Sites.Standby
-		if at := slices.IndexFunc(w.machines[:w.Machines+w.Standby], func(m *machine) bool { return m.site == site }); at >= 0 {
-			w.run(w.machines[at], "CODIS.SITE PROMOTE %s FORCE", site)
+	"promote-site": func(a action) { a.run("CODIS.SITE PROMOTE %s", a.current().Sites.Standby) },
+	"take-over": func(a action) {
+		site := a.current().Sites.Standby
+		if at := slices.IndexFunc(a.originals, func(m *machine) bool { return m.site == site }); at >= 0 {
+			a.at = a.originals[at]
+			a.run("CODIS.SITE PROMOTE %s FORCE", site)
 		}
 	},
-	"remedy": func(w *world, r *rand.Rand) {
-		m := pick(r, w.machines[:w.Machines+w.Standby]...)
-		if suggested := w.suggestions(m, false); suggested != nil {
-			w.follow(m, pick(r, suggested...))
+	"remedy": func(a action) {
+		m := pick(a.random, a.originals...)
+		if suggested := a.suggestions(m, false); suggested != nil {
+			a.follow(m, pick(a.random, suggested...))
 		}
 	},
 }
 
-func (w *world) pickGroup(r *rand.Rand) topology.Group {
-	return w.state.Groups[pick(r, slices.Sorted(maps.Keys(w.state.Groups))...)]
+func (w *world) begin(step Step, r *rand.Rand) action {
+	a := action{world: w, step: step, random: r}
+	if step.Target != "" {
+		w.do(func() { a.at = w.victims(step, r)[0].machine })
+	}
+	return a
+}
+
+// node returns the ID of the node that the step concerns.
+func (a action) node() string {
+	return fmt.Sprint("n", cmp.Or(a.step.Node, 1+a.random.IntN(a.Machines+a.Standby)))
+}
+
+// run executes a command, and retries it as often as the step says. Its errors are in the timeline.
+func (a action) run(format string, args ...any) {
+	for try := 0; a.command(a.at, strings.Fields(fmt.Sprintf(format, args...))...) != nil && try < a.step.Retries; try++ {
+		time.Sleep(time.Duration(a.random.Int64N(int64(2 * time.Second))))
+	}
+}
+
+func (w *world) pickGroup(step Step, r *rand.Rand) topology.Group {
+	id := pick(r, slices.Sorted(maps.Keys(w.state.Groups))...)
+	if g, exists := w.state.Groups[step.Group]; exists {
+		return g
+	}
+	return w.state.Groups[id]
 }
 
 // pickReplica returns the master if there is no replica.
@@ -87,16 +118,13 @@ func pickReplica(r *rand.Rand, g topology.Group) string {
 	return pick(r, replicas...).Addr
 }
 
-func (w *world) run(at *machine, format string, args ...any) {
-	_ = w.command(at, strings.Fields(fmt.Sprintf(format, args...))...) // it is in the timeline
-}
-
 // command runs an admin command on a machine, or on any ready one if at is nil, and adds it to the timeline.
 func (w *world) command(at *machine, args ...string) error {
 	w.note("operator: %s", strings.Join(args, " "))
 	_, err := w.call(at, args...)
 	if err != nil {
 		w.note("operator: %s: %v", strings.Join(args, " "), err)
+		w.do(func() { w.fire("refused") })
 	}
 	return err
 }
@@ -169,157 +197,5 @@ func (w *world) follow(at *machine, commands [][]string) {
 				}
 			})
 		}
-	}
-}
-
-// settled returns an error unless the cluster is healthy and idle, and every node accepts writes.
-func (w *world) settled() error {
-	o, err := w.overview(nil)
-	if err != nil {
-		return err
-	}
-	for _, warning := range o.Warnings {
-		if warning.Level != "notice" {
-			return fmt.Errorf("%s: %s", warning.Code, warning.Text)
-		}
-	}
-	s := w.current()
-	for id, job := range s.Jobs {
-		if !job.State.Finished() {
-			return fmt.Errorf("job %d is %s: %s", id, job.State, job.Reason)
-		}
-	}
-	if s.Fleet.Task.Running() || s.Rotations.Cluster.Running() || s.Rotations.Servers.Running() {
-		return fmt.Errorf("a task or rotation is running: %+v", s.Fleet.Task)
-	}
-	for i, m := range w.machines[:w.Machines+w.Standby] {
-		x, failure := locked(w, m.proxy), locked(w, func() error { return m.failure })
-		if x == nil || x.cfg.State().ClusterID != s.ClusterID {
-			return fmt.Errorf("node %s is not in the cluster: %v", m.name, failure)
-		}
-		for tag := i; tag < tags; tag += w.Machines + w.Standby {
-			if _, err := x.do("SET", keyOf(tag, "probe"), "v"); err != nil {
-				return fmt.Errorf("node %s cannot write %s: %w", m.name, keyOf(tag, "probe"), err)
-			}
-		}
-	}
-	return nil
-}
-
-// converge waits for the cluster to settle. After selfHealing, the operator follows its advice.
-func (w *world) converge() bool {
-	stable := func() error {
-		err := w.settled()
-		if err == nil {
-			time.Sleep(3 * time.Second)
-			err = w.settled()
-		}
-		if err != nil {
-			w.repair()
-			time.Sleep(2 * time.Second)
-		}
-		return err
-	}
-	began, err := time.Now(), await(selfHealing, stable)
-	for ; err != nil && time.Since(began) < convergence; err = await(recovery, stable) {
-		w.note("not settled: %v", err)
-		if suggested := w.suggestions(nil, true); suggested != nil {
-			w.follow(nil, suggested[0])
-		} else if w.quorumLost() {
-			w.recoverQuorum()
-		} else {
-			continue
-		}
-		w.logMu.Lock()
-		w.result.Remedies++
-		w.logMu.Unlock()
-	}
-	if err != nil {
-		w.violate("no convergence", "%v", err)
-	}
-	return err == nil
-}
-
-// repair does what the errors of nodes, and the manual, ask of the operator besides running a remedy.
-func (w *world) repair() {
-	s := w.current()
-	for _, m := range w.machines[:w.Machines+w.Standby] {
-		failure, x := locked(w, func() error { return m.failure }), locked(w, m.proxy)
-		switch {
-		case errors.Is(failure, raftstore.ErrJoinRefused) && advice.MatchString(failure.Error()):
-			w.follow(nil, [][]string{strings.Fields(advice.FindString(failure.Error()))})
-		case errors.Is(failure, raftstore.ErrRemoved), errors.Is(failure, raftstore.ErrLeftBehind), errors.Is(failure, raftstore.ErrOtherCluster):
-			w.do(m.reset)
-		case x != nil && x.cfg.State().Epoch > 0 && x.cfg.State().Nodes[m.id].ID == "": // its log says that it was removed
-			var release func()
-			w.do(func() { m.killNode(); release = m.hold() })
-			time.Sleep(5 * time.Second)
-			w.do(func() { m.reset(); release() })
-		}
-		w.do(func() {
-			if secret := s.Rotations.Cluster; secret.Step == topology.RotationDone && m.secret != secret.New && (x == nil || !x.UsersConfirmed()) {
-				w.note("operator: gives %s the new cluster secret, and restarts it", m.name)
-				m.secret = secret.New
-				m.killNode()
-			}
-		})
-	}
-	for addr, attach := range w.attachments {
-		if _, _, attached := s.FindServer(addr); !attached {
-			w.run(nil, "%s FORCE", attach)
-		}
-	}
-}
-
-// quorumLost reports whether too few voters still have their directory.
-func (w *world) quorumLost() bool {
-	s, left := w.current(), 0
-	for _, m := range w.machines[:w.Machines+w.Standby] {
-		if x, n := locked(w, m.proxy), s.Nodes[m.id]; x != nil && n.Voter && x.cfg.State().Nodes[m.id].Incarnation == n.Incarnation {
-			left++
-		}
-	}
-	return 2*left <= s.Voters()
-}
-
-// recoverQuorum follows recovery.md: it stops all nodes, recovers the one with the newest log, and resets the others.
-func (w *world) recoverQuorum() {
-	for _, m := range w.machines[:w.Machines+w.Standby] {
-		release := locked(w, func() func() { m.killNode(); return m.hold() })
-		defer w.do(release)
-	}
-	time.Sleep(10 * time.Second)
-	var newest *raftstore.Recovery
-	defer w.do(func() { // after the directories are closed
-		for _, m := range w.machines[:w.Machines+w.Standby] {
-			if newest != nil && m.id != newest.NodeID {
-				m.reset()
-			}
-		}
-	})
-	for _, m := range w.machines[:w.Machines+w.Standby] {
-		dir, s := locked(w, m.config).Dir, w.current()
-		r, err := raftstore.OpenRecovery(raftstore.RecoveryConfig{Dir: dir, Who: operatorName, Logger: slog.New(slog.DiscardHandler), LockTimeout: time.Second})
-		if err != nil {
-			continue
-		}
-		defer r.Close()
-		if r.Before.ClusterID == s.ClusterID && (newest == nil || r.LastIndex > newest.LastIndex) {
-			newest = r
-		}
-	}
-	if newest != nil {
-		w.note("operator: codis recover on %s: %v", newest.NodeID, newest.Commit())
-	}
-}
-
-// reset runs codis node reset, unless the node is just starting.
-func (m *machine) reset() {
-	if m.closing == nil {
-		reset, err := raftstore.PlanReset(m.config().Dir)
-		if m.failure = nil; err == nil {
-			err = reset.Commit()
-		}
-		m.w.note("operator: codis node reset on %s: %v", m.name, err)
 	}
 }

@@ -37,13 +37,21 @@ type Step struct {
 	Wait int `json:"wait,omitempty"`
 	// On, if set, postpones the step until the next transition of that kind. The following steps do not wait for it.
 	On string `json:"on,omitempty"`
-	// Do is a key of faults or operations, Target a key of targets, and For the duration of a fault.
+	// Skip is the number of such transitions to let pass first.
+	Skip int `json:"skip,omitempty"`
+	// Do is a key of faults or operations, and For the duration of a fault. Target is "leader", "master", "replica", "all" or "any".
+	// The operator uses the target's node, and otherwise any that is ready.
 	Do     string `json:"do"`
 	Target string `json:"target,omitempty"`
 	For    int    `json:"for,omitempty"`
-	// Links is the kind of a network fault: "both", "in" or "out", and then "all", "peer" or "server" for the ports.
+	// Links is the kind of a network fault: "both", "in" or "out" for silent drops, or "reset", and then "all", "peer" or "server" for the ports.
 	Links string `json:"links,omitempty"`
-	// Pick seeds the step's remaining choices, such as the group.
+	// Group and Node, if set, are the group and the machine that the step concerns.
+	Group int `json:"group,omitempty"`
+	Node  int `json:"node,omitempty"`
+	// Retries is how often the operator repeats a command that fails.
+	Retries int `json:"retries,omitempty"`
+	// Pick seeds the step's remaining choices.
 	Pick uint64 `json:"pick,omitempty"`
 }
 
@@ -61,7 +69,8 @@ func (s Step) String() string {
 	return string(text)
 }
 
-// transitions has, by kind, a view of the state whose change is a transition. The kinds "leader" and "membership" come from the logs.
+// transitions has, by kind, a view of the state whose change is a transition. The kinds "leader" and "membership" come from the logs,
+// and "refused" is the failure of an operator's command.
 var transitions = map[string]func(*topology.State) string{
 	"promotion": groupView(func(g topology.Group) any { return g.Promotion != nil }),
 	"promoted":  groupView(func(g topology.Group) any { return g.Promoted }),
@@ -94,11 +103,16 @@ func slotView(field func(topology.Slot) int) func(*topology.State) string {
 
 // causes lists the transitions that each step usually causes.
 var causes = map[string][]string{
-	"switchover": {"promotion", "promoted"}, "migrate": {"cutover", "switched"}, "scale": {"fleet", "cutover", "switched"},
-	"restart": {"fleet", "promotion", "promoted"}, "drain": {"fleet", "promotion"}, "rotate": {"rotation"}, "transfer": {"leader"}, "remove": {"membership", "fleet"},
+	"switchover": {"promotion", "promoted", "refused"}, "migrate": {"cutover", "switched"}, "scale": {"fleet", "cutover", "switched"},
+	"restart": {"fleet", "promotion", "promoted"}, "drain": {"fleet", "promotion"}, "rotate": {"rotation"}, "transfer": {"leader", "refused"}, "remove": {"membership", "fleet"},
 	"promote-site": {"sites", "membership", "leader", "promotion", "promoted"}, "take-over": {"sites", "leader", "promotion", "promoted"},
 	"kill-server": {"promotion", "promoted"}, "power-cut": {"promotion", "promoted", "leader"}, "cut": {"promotion", "promoted", "leader"},
 	"freeze-server": {"promotion", "promoted"}, "kill-node": {"leader"},
+}
+
+// participants lists the targets that an action depends on, where these are not all.
+var participants = map[string][]string{
+	"transfer": {"leader", "any"}, "remove": {"leader", "any"}, "migrate": {"leader", "master", "replica"}, "switchover": {"leader", "master", "replica"},
 }
 
 // Generate returns the schedule of a seed.
@@ -109,50 +123,97 @@ func Generate(seed uint64) Schedule {
 		l.Durability = 1
 	}
 	faults := []string{"kill-node", "stop-node", "freeze-node", "kill-server", "kill-server", "freeze-server", "freeze", "power-cut", "power-cut",
-		"cut", "cut", "cut", "cut-pair", "slow-disk", "skew"}
+		"cut", "cut", "cut", "cut-pair", "slow-disk", "stalled-disk", "skew"}
 	rare := []string{"wipe"}
-	actions := []string{"switchover", "switchover", "migrate", "migrate", "migrate", "transfer", "cancel", "remedy", "rotate", "remove"}
+	actions := []string{"switchover", "switchover", "migrate", "migrate", "migrate", "transfer", "transfer", "cancel", "remedy", "rotate", "remove"}
 	if !l.External {
 		actions, rare = append(actions, "scale", "restart", "drain"), append(rare, "clone")
 	}
 	if !l.External || l.Names { // the addresses of external servers are the operator's
 		rare = append(rare, "swap")
 	}
+	if r.IntN(2) == 0 { // fewer kinds of steps meet each other more often
+		faults, actions = sample(r, faults, 4), sample(r, actions, 2)
+	}
 	if r.IntN(4) == 0 {
 		if l.Machines, l.Standby = 3, pick(r, 1, 3); !l.External { // the managed servers of a promoted site need a machine each
 			l.Standby = 3
 		}
-		faults, actions = append(faults, "cut-sites", "cut-sites", "cut-sites"), append(actions, "promote-site", "promote-site", "promote-site")
+		faults, actions = append(faults, "cut-sites", "cut-sites", "cut-sites"), append(actions, slices.Repeat([]string{"promote-site"}, 1+len(actions)/5)...)
 	}
-	s, special := Schedule{Seed: seed, Layout: l}, pick(r, rare...)
-	fault := func() Step {
-		step := Step{Do: pick(r, faults...), Target: pick(r, "leader", "leader", "master", "master", "replica", "any"), For: pick(r, 300, 1500, 4000, 8000, 15000), Pick: r.Uint64N(1000)}
-		if special != "" && r.IntN(8) == 0 {
-			step.Do, step.For, special = special, pick(r, 4000, 15000, 30000), ""
-		} else if step.Do == "power-cut" && r.IntN(5) == 0 {
-			step.Target = "all"
-		} else if strings.HasPrefix(step.Do, "cut") {
-			step.Links = pick(r, "both", "both", "in", "out") + " " + pick(r, "all", "all", "peer", "server")
-		}
-		return step
-	}
-	for range 4 + r.IntN(5) {
-		steps := []Step{fault()}
-		if r.IntN(2) == 0 {
-			steps[0] = Step{Do: pick(r, actions...), Pick: r.Uint64N(1000)}
-		} else if steps[0].Do == "cut-sites" && r.IntN(2) == 0 {
-			steps[0].For = pick(r, 15000, 40000)
-			steps = append(steps, Step{Wait: 2000 + r.IntN(6000), Do: "take-over"}, Step{Wait: r.IntN(15000), Do: "remedy", Pick: r.Uint64N(1000)})
-		}
-		if kinds := causes[steps[min(1, len(steps)-1)].Do]; kinds != nil && r.IntN(3) > 0 {
-			triggered := fault()
-			triggered.On = pick(r, kinds...)
-			steps = slices.Insert(steps, 0, triggered)
-		}
+	g, s := generator{r, faults, actions, pick(r, rare...)}, Schedule{Seed: seed, Layout: l}
+	for range 3 + r.IntN(4) {
+		steps, group, node := g.episode(), 1+r.IntN(l.Groups), 1+r.IntN(l.Machines+l.Standby)
 		steps[0].Wait = r.IntN(pick(r, 1000, 5000, 12000))
-		s.Steps = append(s.Steps, steps...)
+		for _, step := range steps {
+			step.Group, step.Node, step.Pick = group, node, r.Uint64N(1000)
+			s.Steps = append(s.Steps, step)
+		}
 	}
 	return s
+}
+
+// generator draws the steps of a schedule. rare is a fault that occurs at most once.
+type generator struct {
+	*rand.Rand
+	faults, actions []string
+	rare            string
+}
+
+// episode returns steps that overlap: a lasting fault, an action or another fault, and faults at the transitions that follow.
+func (g *generator) episode() (steps []Step) {
+	main := g.action()
+	if g.IntN(3) == 0 {
+		main = g.fault(nil)
+	}
+	targets := participants[main.Do]
+	if g.IntN(2) == 0 {
+		lasting := g.fault(targets)
+		lasting.For, main.Wait = max(lasting.For, pick(g.Rand, 4000, 8000, 15000)), g.IntN(pick(g.Rand, 1000, 6000))
+		steps = append(steps, lasting)
+	}
+	var after []Step
+	if main.Do == "cut-sites" && g.IntN(4) > 0 {
+		main.For = pick(g.Rand, 15000, 40000)
+		steps = append(steps, main)
+		main, after = Step{Wait: 2000 + g.IntN(6000), Do: "take-over"}, []Step{g.action(), {Wait: g.IntN(12000), Do: "remedy"}}
+		after[0].Wait, after[0].Target = g.IntN(3000), "any"
+	}
+	for cause, n := main.Do, 0; causes[cause] != nil && n < 2 && g.IntN(3) > n; n++ {
+		triggered := g.fault(targets)
+		triggered.On, triggered.Wait, main.Wait = pick(g.Rand, causes[cause]...), main.Wait, 0
+		triggered.Skip = pick(g.Rand, 0, 0, 0, 1, g.IntN(6))
+		steps, cause = append(steps, triggered), triggered.Do
+	}
+	return slices.Concat(steps, []Step{main}, after)
+}
+
+func (g *generator) action() Step {
+	return Step{Do: pick(g.Rand, g.actions...), Target: pick(g.Rand, "", "", "", "replica"), Retries: pick(g.Rand, 0, 3, 3)}
+}
+
+func (g *generator) fault(targets []string) Step {
+	r := g.Rand
+	if targets == nil {
+		targets = []string{"leader", "master", "replica", "any"}
+	}
+	step := Step{Do: pick(r, g.faults...), Target: pick(r, targets...), For: pick(r, 300, 1500, 4000, 8000, 15000)}
+	switch {
+	case g.rare != "" && r.IntN(8) == 0:
+		step.Do, step.For, g.rare = g.rare, pick(r, 4000, 15000, 30000), ""
+	case step.Do == "power-cut" && r.IntN(5) == 0:
+		step.Target = "all"
+	case step.Do == "stalled-disk":
+		step.For = 40000
+	case strings.HasPrefix(step.Do, "cut"):
+		step.Links = pick(r, "both", "both", "in", "out", "reset", "reset") + " " + pick(r, "all", "all", "peer", "server")
+	}
+	return step
+}
+
+func sample(r *rand.Rand, options []string, n int) []string {
+	r.Shuffle(len(options), func(i, j int) { options[i], options[j] = options[j], options[i] })
+	return options[:n]
 }
 
 func pick[T any](r *rand.Rand, options ...T) T { return options[r.IntN(len(options))] }
@@ -165,7 +226,7 @@ func (w *world) perform(step Step) {
 	time.Sleep(time.Duration(step.Wait) * time.Millisecond)
 	r, fired := rand.New(rand.NewPCG(step.Pick, 2)), make(chan struct{})
 	if step.On != "" {
-		w.do(func() { w.triggers[step.On] = fired })
+		w.do(func() { w.triggers[step.On] = &trigger{fired, step.Skip} })
 	} else {
 		close(fired)
 	}
@@ -179,7 +240,7 @@ func (w *world) perform(step Step) {
 			time.Sleep(time.Duration(r.Int64N(int64(pick(r, time.Microsecond, 2*time.Millisecond, 10*time.Millisecond, 100*time.Millisecond)))))
 		}
 		if operation := operations[step.Do]; operation != nil {
-			operation(w, r)
+			operation(w.begin(step, r))
 		} else {
 			w.inject(step, r)
 		}
@@ -187,9 +248,17 @@ func (w *world) perform(step Step) {
 	time.Sleep(time.Microsecond) // the next step starts after this one
 }
 
+// trigger is closed at the first transition after skip others.
+type trigger struct {
+	fired chan struct{}
+	skip  int
+}
+
 func (w *world) fire(kind string) {
-	if fired := w.triggers[kind]; fired != nil {
-		close(fired)
-		delete(w.triggers, kind)
+	if t := w.triggers[kind]; t != nil {
+		if t.skip--; t.skip < 0 {
+			close(t.fired)
+			delete(w.triggers, kind)
+		}
 	}
 }

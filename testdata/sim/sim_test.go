@@ -16,6 +16,7 @@ var (
 	first     = flag.Uint64("seed", 1, "the first seed")
 	seeds     = flag.Uint64("seeds", 100, "the number of seeds")
 	timelines = flag.String("timelines", "", "write the schedule and timeline of each failure to this directory, instead of the log")
+	passing   = flag.Bool("passing", false, "also write the timelines of runs that pass")
 	schedules = flag.String("schedules", "schedules/*.json", "the files of TestSchedules")
 )
 
@@ -56,11 +57,13 @@ func check(t *testing.T, s Schedule) {
 	var r Result
 	inBubble(t, func(dir string) { r = Run(dir, s) })
 	t.Logf("%.0f s, %d writes, %d excused, %d remedies", r.Simulated.Seconds(), r.Writes, r.Excused, r.Remedies)
-	if r.Violations == nil {
+	if r.Violations != nil {
+		t.Errorf("seed %d: %s", s.Seed, strings.Join(r.Violations, "; "))
+	} else if !*passing {
 		return
 	}
 	timeline := strings.Join(r.Timeline, "\n") + "\n"
-	if t.Errorf("seed %d: %s", s.Seed, strings.Join(r.Violations, "; ")); *timelines == "" {
+	if *timelines == "" {
 		t.Logf("\n%s%s", s, timeline)
 		return
 	}

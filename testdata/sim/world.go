@@ -35,6 +35,8 @@ type world struct {
 	dir   string
 	net   *network.Network
 	began time.Time
+	// originals are the machines of the layout, without clones.
+	originals []*machine
 	// ctx ends the clients. active counts the faults that have not ended.
 	ctx    context.Context
 	active sync.WaitGroup
@@ -58,7 +60,7 @@ type world struct {
 	// attachments has the command that attaches each external server. It does not change once the cluster has formed.
 	attachments map[string]string
 	// triggers receive the next transition of their kind.
-	triggers map[string]chan struct{}
+	triggers map[string]*trigger
 }
 
 // disturbance tracks the faults of a machine or of the network.
@@ -70,7 +72,9 @@ type disturbance struct {
 // recovery is how long the effects of a fault may last after its end.
 const recovery = 20 * time.Second
 
-func (d disturbance) calm() bool { return d.active == 0 && time.Since(d.ended) > recovery }
+func (d disturbance) calm() bool { return d.calmSince(time.Now().Add(-recovery)) }
+
+func (d disturbance) calmSince(t time.Time) bool { return d.active == 0 && d.ended.Before(t) }
 
 // Run executes a schedule in a directory. It must be called in a synctest bubble.
 func Run(dir string, s Schedule) Result {
@@ -83,6 +87,7 @@ func Run(dir string, s Schedule) Result {
 		w.note("the faults have ended")
 		if w.converge() {
 			w.checkWrites()
+			w.checkVoters()
 		}
 	}
 	return stop()
@@ -91,7 +96,7 @@ func Run(dir string, s Schedule) Result {
 func newWorld(dir string, seed uint64, l Layout) (w *world, stop func() Result) {
 	ctx, cancel := context.WithCancel(context.Background())
 	w = &world{Layout: l, dir: dir, net: network.New(seed), began: time.Now(), ctx: ctx, state: topology.NewState(),
-		servers: map[string]*server{}, processes: map[string]*server{}, triggers: map[string]chan struct{}{}, repeats: map[string]int{}, attachments: map[string]string{}}
+		servers: map[string]*server{}, processes: map[string]*server{}, triggers: map[string]*trigger{}, repeats: map[string]int{}, attachments: map[string]string{}}
 	w.ledger.owners = map[int]write{}
 	return w, func() Result {
 		cancel()
@@ -162,6 +167,9 @@ func await(timeout time.Duration, check func() error) (err error) {
 	}
 }
 
+// founders is the number of nodes that exist while the groups are created. The others join later, which costs far less CPU time.
+const founders = 6
+
 // form starts the machines, creates the groups and starts the clients.
 func (w *world) form() bool {
 	for i := range w.Machines + w.Standby {
@@ -169,11 +177,16 @@ func (w *world) form() bool {
 		if w.Standby == 0 {
 			site = ""
 		}
-		w.do(func() { w.addMachine(fmt.Sprint("n", i+1), site).powerOn() })
+		w.do(func() {
+			m := w.addMachine(fmt.Sprint("n", i+1), site)
+			m.held = i >= founders
+			m.powerOn()
+		})
 		time.Sleep(100 * time.Millisecond)
 	}
+	w.originals = slices.Clip(w.machines)
 	err := await(time.Minute, func() error {
-		if s := w.current(); len(s.Nodes) < w.Machines+w.Standby || s.Voters() < min(3, w.Machines) {
+		if s := w.current(); len(s.Nodes) < min(founders, len(w.originals)) || s.Voters() < min(3, w.Machines) {
 			return fmt.Errorf("%d nodes have joined", len(s.Nodes))
 		}
 		return nil
@@ -182,6 +195,9 @@ func (w *world) form() bool {
 		if err == nil {
 			err = await(time.Minute, func() error { return w.command(nil, command...) })
 		}
+	}
+	for _, m := range w.originals {
+		w.do(func() { m.held = false })
 	}
 	if err == nil {
 		err = await(time.Minute, w.settled)
@@ -206,6 +222,7 @@ func (w *world) setUp() (commands [][]string) {
 		add("CODIS.SITE STANDBY west")
 	}
 	if !w.External {
+		add("CODIS.CONFIG SET server-replace-after 30s")
 		add("CODIS.SCALE GROUPS %d REPLICAS %d", w.Groups, w.Replicas)
 		return commands
 	}

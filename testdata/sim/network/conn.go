@@ -68,7 +68,7 @@ type conn struct {
 	port, service int
 	in, unsent    []packet
 	deadline      time.Time
-	closed        bool
+	closed, reset bool
 	wake          chan struct{}
 	timer         *time.Timer
 }
@@ -154,7 +154,7 @@ func (c *conn) flush(delay time.Duration) {
 	switch {
 	case len(c.unsent) == 0:
 		return
-	case from.off:
+	case from.off, c.reset:
 	case c.process.thawed != nil || n.hosts[to.ip] == nil || n.dropped(from.ip, to.ip, c.service):
 		return
 	case to.off: // another boot has the address

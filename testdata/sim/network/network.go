@@ -23,18 +23,19 @@ const (
 
 // Network connects hosts. One mutex guards everything in this package.
 type Network struct {
-	mu       sync.Mutex
-	random   *rand.Rand
-	hosts    map[string]*Host // the running ones, by IP address
-	names    map[string]string
-	drops    map[*Drop]bool
-	conns    map[*conn]bool
-	messages int
+	mu             sync.Mutex
+	random         *rand.Rand
+	hosts          map[string]*Host // the running ones, by IP address
+	names          map[string]string
+	drops, rejects map[*Drop]bool
+	conns          map[*conn]bool
+	messages       int
 }
 
 // New returns a network without hosts.
 func New(seed uint64) *Network {
-	return &Network{random: rand.New(rand.NewPCG(seed, 0)), hosts: map[string]*Host{}, names: map[string]string{}, drops: map[*Drop]bool{}, conns: map[*conn]bool{}}
+	return &Network{random: rand.New(rand.NewPCG(seed, 0)), hosts: map[string]*Host{}, names: map[string]string{},
+		drops: map[*Drop]bool{}, rejects: map[*Drop]bool{}, conns: map[*conn]bool{}}
 }
 
 // Messages returns the number of writes to connections so far.
@@ -67,8 +68,32 @@ func (n *Network) Cut(d Drop) (heal func()) {
 	}
 }
 
-func (n *Network) dropped(from, to string, port int) bool {
-	for d := range n.drops {
+// Reject resets the connections that d matches, and refuses new ones until heal is called, as a firewall can.
+func (n *Network) Reject(d Drop) (heal func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.rejects[&d] = true
+	for c := range n.conns {
+		if n.rejected(c.process.host.ip, c.peer.process.host.ip, c.service) {
+			c.unsent, c.reset = nil, true
+			c.receive(packet{err: syscall.ECONNRESET}, 0)
+		}
+	}
+	return func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		delete(n.rejects, &d)
+	}
+}
+
+func (n *Network) rejected(a, b string, port int) bool {
+	return matches(n.rejects, a, b, port) || matches(n.rejects, b, a, port)
+}
+
+func (n *Network) dropped(from, to string, port int) bool { return matches(n.drops, from, to, port) }
+
+func matches(rules map[*Drop]bool, from, to string, port int) bool {
+	for d := range rules {
 		if from != to && (*d)(from, to, port) {
 			return true
 		}
@@ -243,6 +268,9 @@ func (p *Process) route(addr string) (h *Host, port int, err error) {
 		if ip = n.names[name]; ip == "" {
 			return nil, 0, &net.DNSError{Err: "no such host", Name: name, IsNotFound: true}
 		}
+	}
+	if n.rejected(own, ip, port) {
+		return nil, port, syscall.ECONNREFUSED
 	}
 	if n.dropped(own, ip, port) || n.dropped(ip, own, port) {
 		return nil, port, nil

@@ -1,0 +1,48 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"codis/raftstore/topology"
+)
+
+// stallLimit is how long the faults of a minority may keep the other nodes from making progress.
+const stallLimit = 20 * time.Second
+
+// healthySince reports whether no fault has affected a node, the network or a majority of the voters since a time.
+func (w *world) healthySince(m *machine, since time.Time) bool {
+	healthy := slices.DeleteFunc(slices.Clone(w.originals), func(m *machine) bool { return !w.isHealthyMember(m, since) || !w.state.Nodes[m.id].Voter })
+	return w.ctx.Err() == nil && w.network.calmSince(since) && w.isHealthyMember(m, since) && 2*len(healthy) > w.state.Voters()
+}
+
+func (w *world) isHealthyMember(m *machine, since time.Time) bool {
+	x, member := m.proxy(), w.state.Nodes[m.id]
+	if x == nil || !m.nodeFaults.calmSince(since) || m.node.started.After(since) {
+		return false
+	}
+	own := x.cfg.State()
+	return own.ClusterID == w.state.ClusterID && member.ID != "" && own.Nodes[m.id].Incarnation == member.Incarnation
+}
+
+// checkLease checks that a healthy node does not stay without a lease. leasedAt is when it last had one.
+func (w *world) checkLease(m *machine, x *proxy, leasedAt *time.Time) {
+	if x.UsersConfirmed() {
+		*leasedAt = time.Now()
+	} else if since := time.Now().Add(-stallLimit); leasedAt.Before(since) && w.healthySince(m, since) {
+		w.violate("no lease", "node %s has had none for %v, although it and a majority are healthy", m.name, stallLimit)
+	}
+}
+
+// awaitPromotion checks that a promotion ends in time if its candidate and the leader are healthy.
+func (w *world) awaitPromotion(g topology.Group) {
+	began, leader := time.Now(), w.leader
+	time.AfterFunc(stallLimit, func() {
+		w.do(func() {
+			p := w.state.Groups[g.ID].Promotion
+			if p != nil && p.Epoch == g.Promotion.Epoch && leader == w.leader && w.healthySince(leader, began) && w.servers[p.To].m.faults.calmSince(began) {
+				w.violate("slow promotion", "group %d still waits for promotion %d after %v", g.ID, p.Epoch, stallLimit)
+			}
+		})
+	})
+}
