@@ -11,15 +11,21 @@ import (
 // TestMutants reverts fixes, and checks that their schedules fail. CI omits it, because a race may need more runs to recur.
 func TestMutants(t *testing.T) {
 	schedule := func(name string) []string {
-		return []string{"-test.run=TestSchedules/^" + name + "$ -test.count=20 -test.failfast"}
+		return []string{"-test.run=TestSchedules/^" + name + "$ -test.count=30 -test.failfast"}
 	}
 	resptest.Mutants(t, []resptest.Mutant{
 		{Name: "a cutover waits for a former replication ID", File: "../../migrate/standby.go", Caught: schedule("new-replication-id"),
 			Old: "&& v.ReplID == goal.ReplID\n", New: "&& (MUTANT || v.ReplID == goal.ReplID)\n"},
 		{Name: "a node that cannot store its term does not stop", File: "../../raftstore/logstore.go", Caught: schedule("stop-while-storing-a-term"),
 			Old: "case <-l.closing:", New: "case <-zeroIf(MUTANT, l.closing):"},
-		{Name: "the quorum depends on a stale voter", File: "../../raftstore/membership.go", Caught: schedule("site-promotion-with-a-stale-voter"),
-			Old: "return !slices.Contains(up, id)", New: "return !MUTANT && !slices.Contains(up, id)"},
+		{Name: "a second transfer blocks Raft", File: "../../raftstore/leader.go", Caught: schedule("second-transfer"),
+			Old: "return ok && ld.peers.contacts.appended(id)", New: "return !MUTANT && ok && ld.peers.contacts.appended(id)"},
+		{Name: "renewals postpone a barrier", File: "../../raftstore/lease/ledger.go", Caught: schedule("stalled-disk-during-a-failover"),
+			Old: "deadline(q Question) int64 {\n", New: "deadline(q Question) int64 {\nif MUTANT {\nreturn a.Heard + int64(q.SilentAfter)\n}\n"},
+		{Name: "a restarted master does not wait for a replica", File: "../../migrate/failover/newest.go", Caught: schedule("restart-beside-an-absent-replica"),
+			Old: "if !c.readable() && !(recent", New: "if !MUTANT && !c.readable() && !(recent"},
+		{Name: "a voter refuses an unknown candidate", File: "../../raftstore/transport.go", Caught: schedule("voter-misses-a-promotion"),
+			Old: "raft.Voter }); at >= 0 {", New: "raft.Voter }); !MUTANT && at >= 0 {"},
 		{Name: "a site ignores its successor", File: "../../migrate/failover/sites.go", Caught: schedule("successor-behind-a-blocked-peer-port"),
 			Old: `if s.Sites.Primary == "" ||`, New: `if MUTANT || s.Sites.Primary == "" ||`},
 		{Name: "a clone takes running servers", File: "../../admin/fleet/adopt.go", Caught: schedule("clone-beside-running-servers"),
