@@ -4,11 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"regexp"
 	"strings"
 	"time"
 
 	"codis/raftstore"
-	"codis/raftstore/topology"
 )
 
 // selfHealing is how long the cluster gets before the operator intervenes, and convergence how long it gets in all.
@@ -48,6 +48,9 @@ func (w *world) settled() error {
 	return nil
 }
 
+// strayKeys matches the reason of a job whose remedy is part of its text.
+var strayKeys = regexp.MustCompile(`^job (\d+) is running: .* CODIS.FSCK REPAIR RESCUE while no job runs`)
+
 // converge waits for the cluster to settle. After selfHealing, the operator follows its advice.
 func (w *world) converge() bool {
 	stable := func() error {
@@ -67,6 +70,8 @@ func (w *world) converge() bool {
 		w.note("not settled: %v", err)
 		if suggested := w.suggestions(nil, true); suggested != nil {
 			w.follow(nil, suggested[0])
+		} else if job := strayKeys.FindStringSubmatch(err.Error()); job != nil {
+			w.follow(nil, [][]string{{"CODIS.JOB", job[1], "CANCEL"}}) // the model cannot run the rescue itself
 		} else if w.quorumLost() {
 			w.recoverQuorum()
 		} else {
@@ -123,9 +128,9 @@ func (w *world) repair() {
 			w.do(func() { m.reset(); release() })
 		}
 		w.do(func() {
-			if secret := s.Rotations.Cluster; secret.Step == topology.RotationDone && m.secret != secret.New && (x == nil || !x.UsersConfirmed()) {
+			if secret := s.Rotations.Cluster.New; secret != "" && m.secret != secret && (x == nil || !x.UsersConfirmed()) {
 				w.note("operator: gives %s the new cluster secret, and restarts it", m.name)
-				m.secret = secret.New
+				m.secret = secret
 				m.killNode()
 			}
 		})

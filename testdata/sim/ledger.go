@@ -54,6 +54,7 @@ func (w *world) runClient(m *machine) {
 		time.Sleep(rand.N(time.Duration(len(w.current().Nodes)) * 100 * time.Millisecond))
 		x := locked(w, m.proxy)
 		if x == nil {
+			successorSince = time.Now()
 			continue
 		}
 		key := keyOf(rand.N(tags), fmt.Sprint(m.name, ":", n))

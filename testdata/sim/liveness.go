@@ -16,9 +16,10 @@ func (w *world) healthySince(m *machine, since time.Time) bool {
 	return w.ctx.Err() == nil && w.network.calmSince(since) && w.isHealthyMember(m, since) && 2*len(healthy) > w.state.Voters()
 }
 
+// isHealthyMember excludes a node that has had no lease since its start, because it may have a retired secret.
 func (w *world) isHealthyMember(m *machine, since time.Time) bool {
 	x, member := m.proxy(), w.state.Nodes[m.id]
-	if x == nil || !m.nodeFaults.calmSince(since) || m.node.started.After(since) {
+	if x == nil || !m.nodeFaults.calmSince(since) || m.node.leased.IsZero() || m.node.leased.After(since) {
 		return false
 	}
 	own := x.cfg.State()
@@ -28,7 +29,9 @@ func (w *world) isHealthyMember(m *machine, since time.Time) bool {
 // checkLease checks that a healthy node does not stay without a lease. leasedAt is when it last had one.
 func (w *world) checkLease(m *machine, x *proxy, leasedAt *time.Time) {
 	if x.UsersConfirmed() {
-		*leasedAt = time.Now()
+		if *leasedAt = time.Now(); m.proxy() == x && m.node.leased.IsZero() {
+			m.node.leased = time.Now()
+		}
 	} else if since := time.Now().Add(-stallLimit); leasedAt.Before(since) && w.healthySince(m, since) {
 		w.violate("no lease", "node %s has had none for %v, although it and a majority are healthy", m.name, stallLimit)
 	}

@@ -61,10 +61,11 @@ type machine struct {
 
 type nodeProcess struct {
 	*network.Process
-	started time.Time
-	stop    context.CancelFunc
-	killed  atomic.Bool
-	proxy   *proxy // nil until the node has started
+	// leased is when it first had a lease.
+	leased time.Time
+	stop   context.CancelFunc
+	killed atomic.Bool
+	proxy  *proxy // nil until the node has started
 }
 
 type server struct {
@@ -174,7 +175,7 @@ func (m *machine) startNode() {
 		return
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	p, cfg := &nodeProcess{Process: m.host.Spawn(), started: time.Now(), stop: stop}, m.config()
+	p, cfg := &nodeProcess{Process: m.host.Spawn(), stop: stop}, m.config()
 	m.node, m.closing = p, p
 	go func() {
 		<-ctx.Done()
