@@ -5,17 +5,11 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"math"
 	"net"
 	"os"
-	"strings"
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"codis/raftstore/topology"
-	"codis/router/command"
 	"codis/router/poll"
 	"codis/router/secure"
 	"codis/router/secured"
@@ -47,7 +41,10 @@ func (r *Router) accept(ctx context.Context, ln listener) {
 			continue
 		case errors.Is(err, net.ErrClosed) || ctx.Err() != nil:
 			return
-		case time.Since(warned) > time.Minute:
+		case errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE):
+			r.reserve.exhausted.Store(time.Now().UnixMilli())
+		}
+		if time.Since(warned) > time.Minute {
 			warned = time.Now()
 			r.log.Error("failed to accept a client connection", "listener", ln.Addr().String(), "error", err)
 		}
@@ -76,6 +73,9 @@ func (r *Router) admit(conn net.Conn, at listener) {
 		addr: clientAddr(conn), localAddr: conn.LocalAddr().String(),
 	}
 	s.reset()
+	if reserved {
+		r.reserve.add(s)
+	}
 	if at.tls == nil {
 		s.begin(conn)
 		return
@@ -127,93 +127,6 @@ func clientAddr(conn net.Conn) string {
 		return conn.LocalAddr().String() + ":0"
 	}
 	return conn.RemoteAddr().String()
-}
-
-const (
-	// adminReserve is the number of operator connections allowed beyond maxclients. localReserve is an additional allowance for
-	// local clients.
-	adminReserve = 16
-	localReserve = 16
-	// reservedIdle is the idle timeout for connections admitted beyond maxclients.
-	reservedIdle = 10 * time.Second
-	// ownFiles is the number of file descriptors set aside for servers, peers and logs.
-	ownFiles = 512
-)
-
-// clientFiles returns the number of file descriptors available for clients.
-func clientFiles() int {
-	var limit unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
-		return math.MaxInt32
-	}
-	files := int(min(uint64(limit.Cur), math.MaxInt32))
-	return max(1, files-min(ownFiles, files/2))
-}
-
-// maxClients returns the maxclients setting, capped by the available file descriptors.
-func (r *Router) maxClients() int {
-	return min(r.table.Load().Limits.MaxClients, r.files)
-}
-
-// checkFiles warns if maxclients exceeds the available file descriptors.
-func (r *Router) checkFiles(s *topology.State) {
-	want := s.Settings.Int("maxclients")
-	if want > r.files && want != r.warnedOf {
-		r.warnedOf = want
-		r.log.Warn("maxclients exceeds the file descriptor limit (ulimit -n), accepting fewer clients",
-			"maxclients", want, "limit", r.files)
-	}
-}
-
-// hasCapacity reports whether the n-th client may connect. reserved is set if it is admitted only as an operator beyond maxclients.
-func (r *Router) hasCapacity(n int, conn net.Conn) (ok, reserved bool) {
-	most := r.maxClients()
-	if n <= most {
-		return true, false
-	}
-	most += adminReserve
-	if isLocal(conn) {
-		most += localReserve
-	}
-	return n <= most, true
-}
-
-func isLocal(conn net.Conn) bool {
-	switch at := conn.RemoteAddr().(type) {
-	case *net.TCPAddr:
-		return at.IP.IsLoopback()
-	case *net.UnixAddr:
-		return true
-	}
-	return false
-}
-
-// limit recomputes whether the session's commands need an access check.
-func (s *session) limit() {
-	s.limited = s.login.user == userNone || s.reserved || s.subs.active() || s.discovery.port != clientPort || s.login.account != nil && !s.login.account.Free()
-}
-
-// leaveReserve lifts the restrictions of a session admitted beyond maxclients, if the node is within that limit again.
-func (s *session) leaveReserve() bool {
-	if int(s.l.r.clients.Load()) > s.l.r.maxClients() {
-		return false
-	}
-	s.reserved = false
-	s.limit()
-	return true
-}
-
-// forOperators reports whether a command inspects the node or manages connections. Clients admitted beyond maxclients may use only
-// such commands.
-func forOperators(cmd *command.Command) bool {
-	if cmd.Policy != command.PolicyLocal {
-		return false
-	}
-	switch cmd.Local {
-	case command.LocalAuth, command.LocalHello, command.LocalQuit, command.LocalInfo, command.LocalConfigGet, command.LocalCommand:
-		return true
-	}
-	return strings.HasPrefix(cmd.Name, "client|") || strings.HasPrefix(cmd.Name, "slowlog|")
 }
 
 // ListenUnix listens on a Unix socket. It replaces a stale socket file, but not one that another process is listening on.

@@ -245,9 +245,7 @@ func (s *session) allowed(cmd *command.Command) bool {
 	case s.login.user == userNone && (cmd == nil || !cmd.Flags.Has(command.FlagNoAuth)):
 		s.respond(cmd, []byte(noAuthText))
 	case s.reserved && (cmd == nil || !forOperators(cmd)) && !s.leaveReserve():
-		s.l.r.rejected.Add(1)
-		s.respond(cmd, []byte(maxClientsText))
-		s.close()
+		s.refuse(cmd)
 	case s.subs.active() && s.protocol != resp.RESP3 && cmd != nil && !cmd.Flags.Has(command.FlagWhileSubscribed):
 		s.respond(cmd, resp.AppendError(nil, "ERR Can't execute '"+cmd.Name+"': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"))
 	default:

@@ -137,6 +137,7 @@ var codisCommand = command.Command{Family: command.FamilyCodis}
 
 // admin runs a CODIS.* command on a goroutine.
 func (s *session) admin(args [][]byte) {
+	s.operator = true
 	own, r, who := cloneArgs(args), s.l.r, s.login.asCaller(s)
 	s.inBackground(&codisCommand, func(ctx context.Context) []byte { return r.operate(ctx, who, own) })
 }

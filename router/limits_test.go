@@ -361,8 +361,22 @@ func TestOperatorsReserve(t *testing.T) {
 		w.wantClosed()
 	}
 	waitClients(t, v.r, 3) // rejected clients no longer count
-	for v.r.clients.Load() < 2+adminReserve+localReserve {
+	idle := dialWire(t, v.r)
+	for range 4 * adminReserve { // a pool's idle connections displace each other, but not operators
 		dialWire(t, v.r).wantReply("+OK\r\n", "AUTH", "secret")
+		resptest.WaitFor(t, "the oldest to be closed", func() bool { return v.r.clients.Load() <= 3+adminReserve })
+	}
+	if got, err := io.ReadAll(idle.r); string(got) != maxClientsText || err != nil {
+		t.Errorf("the oldest idle connection got %q, %v", got, err)
+	}
+	if limit, files, rejecting := v.r.ClientLimit(); limit != 2 || files || !rejecting {
+		t.Errorf("ClientLimit returned %d, %v, %v", limit, files, rejecting)
+	}
+	for range 2*adminReserve + localReserve - 1 {
+		w := dialWire(t, v.r)
+		w.wantReply("+OK\r\n", "AUTH", "secret")
+		w.wantReply("*1\r\n$11\r\nCODIS.SLOTS\r\n", "CODIS.SLOTS")
+		resptest.WaitFor(t, "room for another operator", func() bool { return v.r.clients.Load() <= 2+2*adminReserve+localReserve })
 	}
 	if got, err := io.ReadAll(dialWire(t, v.r).r); string(got) != maxClientsText || err != nil {
 		t.Errorf("beyond the reserve: got %q, %v", got, err)

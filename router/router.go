@@ -158,6 +158,7 @@ type Router struct {
 	// files is the number of file descriptors available for clients. warnedOf is the last maxclients value that triggered a warning
 	// about too few descriptors.
 	files, warnedOf int
+	reserve         reserve
 	// rejected counts the refused connections.
 	rejected atomic.Int64
 	// buffered[i] is how many bytes loop i holds in buffers, as of its last tick.

@@ -119,7 +119,9 @@ type session struct {
 	// reserved is set for an operator session admitted beyond maxclients. limited is set if each command needs an access check, see
 	// limit.
 	reserved, limited bool
-	discovery         discovery
+	// operator is set once it has run a CODIS command.
+	operator  bool
+	discovery discovery
 
 	name            string
 	library         library
