@@ -6,7 +6,7 @@ TOOLS       := ./testdata/lab ./testdata/lab/launch ./testdata/lab/ledger ./test
 PACKAGES    := ./... $(TOOLS)
 # The cluster suites with the slowest first, the ones among them whose deadlines need an idle machine, and the other packages
 # except the simulator.
-SLOW_SUITES := $(addprefix ./admin/node/internal/,sites browser journal upgrade remedies transfer safety secrets fleet)
+SLOW_SUITES := $(addprefix ./admin/node/internal/,sites browser journal upgrade remedies transfer safety secrets fleet sick)
 SUITES      := $(SLOW_SUITES) $(filter-out $(SLOW_SUITES),$(patsubst %/,./%,$(wildcard admin/node/internal/*/)))
 EXCLUSIVE   := ./admin/node/internal/chaos ./admin/node/internal/load
 PARTS        = $(shell go list ./... | grep -v /admin/node/internal/) $(filter-out ./testdata/sim,$(TOOLS))
@@ -162,9 +162,9 @@ fmt:
 deps: ## Unpack Redis into bin/tools unless it is installed
 	testdata/tools.sh bin/tools redis-server redis-cli redis-benchmark
 
-test-deps: deps newer-server ## Also unpack Prometheus, and install Chromium and fish for the tests of the dashboard and the completions
+test-deps: deps newer-server ## Also unpack Prometheus, and install Chromium, fish and gcc for the tests of the dashboard, the completions and sick servers
 	testdata/tools.sh bin/tools prometheus promtool
-	testdata/install.sh chromium fish
+	testdata/install.sh chromium fish gcc
 
 newer-server: ## Download Redis 8.0 and RediSearch for the tests of mixed versions and modules
 	@testdata/servers.sh "$(CODIS_TEST_SERVERS)" redis-8.0 redisearch || { test -z "$$CODIS_TEST_STRICT" && \

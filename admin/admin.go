@@ -15,10 +15,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unicode"
 
 	"codis/admin/fleet"
+	"codis/admin/fleet/supervisor"
+	"codis/admin/internal/headroom"
 	"codis/admin/internal/operation"
 	"codis/admin/internal/warning"
 	"codis/migrate"
@@ -171,6 +174,9 @@ type Ops struct {
 	progress progress
 	health   healthCache
 	stops    stopCache
+	headroom headroom.Tracker
+	// disks is nil unless TrackHeadroom is running.
+	disks atomic.Pointer[func() map[string]supervisor.Disk]
 }
 
 // New returns an Ops, or an error if cfg is invalid.

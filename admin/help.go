@@ -16,7 +16,7 @@ func historyOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.HISTORY", HTTP: "history GET /history?count=100", Do: operation.Read((*Ops).history),
 		Help:     "Show the change history, newest first",
-		Examples: []string{"codis history", "codis history 100 --json"},
+		Examples: []string{"codis history", "codis history 100 --details --json"},
 	}}
 }
 
@@ -34,7 +34,8 @@ func helpOperations() []Operation {
 }
 
 type historyRequest struct {
-	Count Count `syntax:"[count]" json:"count" doc:"Maximum number of entries"`
+	Count   Count `syntax:"[count]" json:"count" doc:"Maximum number of entries"`
+	Details bool  `syntax:"[DETAILS]" json:"details" doc:"Show each estimate and measurement of a failover's loss, with the lost keys"`
 }
 
 // defaultHistory is the default number of entries that CODIS.HISTORY returns.
@@ -42,7 +43,10 @@ const defaultHistory = 20
 
 // history lists recent changes, newest first.
 func (o *Ops) history(_ context.Context, _ Caller, r historyRequest) (List[topology.Change], error) {
-	all := o.cfg.Store.State().News()
+	all := o.cfg.Store.State().Digest()
+	if r.Details {
+		all = o.cfg.Store.State().News()
+	}
 	list := slices.Clone(all[len(all)-min(int(cmp.Or(r.Count, defaultHistory)), len(all)):])
 	slices.Reverse(list)
 	return list, nil

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -43,10 +44,11 @@ type Overview struct {
 	Totals       *Totals       `json:"totals" doc:"Metrics summed over all nodes; percentiles are from the slowest node"`
 	At           int64         `json:"at" doc:"Unix milliseconds"`
 
-	Running List[Work]            `json:"running" doc:"Jobs, tasks, rotations and promotions in progress"`
-	Recent  List[topology.Change] `json:"recent" doc:"Recent changes and the last failover, newest first"`
-	Raft    Raft                  `json:"raft" doc:"Raft status of the queried node"`
-	Backup  *topology.Backup      `json:"backup,omitempty" doc:"Last verified backup, if any"`
+	Headroom Headroom              `json:"headroom" doc:"The group and the node that will be full first, or else the fullest"`
+	Running  List[Work]            `json:"running" doc:"Jobs, tasks, rotations and promotions in progress"`
+	Recent   List[topology.Change] `json:"recent" doc:"Recent changes and the last failover, newest first"`
+	Raft     Raft                  `json:"raft" doc:"Raft status of the queried node"`
+	Backup   *topology.Backup      `json:"backup,omitempty" doc:"Last verified backup, if any"`
 	// text formats the overview like Redis's INFO. It runs after the overview has been redacted.
 	text func(Overview) []byte
 }
@@ -91,7 +93,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 			ReloadErrors: errorsByNode(o.cfg.ReloadErrors), Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Nodes: o.nodeReports(), Certificates: o.certificates(status.ID), Secrets: o.secretObservation(), Now: now,
 		}),
 	}
-	v.Backup = orNull(state.Backup)
+	v.Backup, v.Headroom = orNull(state.Backup), o.headroomOf(state, health)
 	*v.LeaseLeftMS = status.LeaseLeft.Milliseconds()
 	v.Raft = Raft{Role: string(status.Role), Term: status.Term, CommitIndex: status.CommitIndex, AppliedIndex: status.AppliedIndex, LastContactMS: known(status.LastContact.Milliseconds())}
 	for _, g := range groups {
@@ -115,6 +117,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 			if v.Totals = leaders.Totals; len(leaders.Running) > 0 { // an older leader sends none
 				v.Running = leaders.Running
 			}
+			v.Headroom = cmp.Or(leaders.Headroom, v.Headroom)
 			v.Warnings = warning.Merge(v.Warnings, leaders.Warnings)
 		} else if nodes, err := o.nodes(ctx, Caller{forwarded: true}, none{}); err == nil {
 			v.Totals = TotalsOf(nodes)
@@ -138,7 +141,7 @@ func recent(s *topology.State) (list List[topology.Change]) {
 	for _, g := range s.Groups {
 		failover = max(failover, g.FailoverAt)
 	}
-	for _, c := range slices.Backward(s.News()) {
+	for _, c := range slices.Backward(s.Digest()) {
 		if len(list) < maxRecent || c.At == failover {
 			list = append(list, c)
 		}

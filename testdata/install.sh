@@ -9,6 +9,7 @@ PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin" # where Debian keeps nutcracker
 package_of() {
 	case "$1" in
 	tclsh) echo tcl ;;
+	gcc) echo gcc libc6-dev ;;
 	systemd-nspawn) echo systemd-container ;;
 	*) echo "$1" ;;
 	esac

@@ -200,6 +200,15 @@ groups:
           description: It rejected replicated commands, so it lacks data and cannot be promoted.
           docs: codis docs restarts
           runbook: 'Give it the version and modules of its master, then follow the remedy that "codis info" shows.'
+      - alert: CodisServerSick
+        expr: max by (job, group, server) (codis_server_unfit) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Server {{ $labels.server }} of cluster {{ $labels.job }} is not fit to be a master"
+          description: It responds, but its disk, clock or process is not healthy.
+          docs: codis docs failover
+          runbook: '"codis info" names the cause, and says whether the group switches over automatically.'
       - alert: CodisDataRollback
         expr: max by (job, group) (codis_group_rollback) == 1
         for: 1m

@@ -195,6 +195,15 @@ tests:
         expr: ALERTS{alertname="CodisReplicaDiverged", alertstate="firing"}
         exp_samples:
           - {labels: 'ALERTS{alertname="CodisReplicaDiverged",alertstate="firing",job="c",group="1",server="r:1",severity="warning"}', value: 1}
+  - name: CodisServerSick
+    interval: 15s
+    input_series:
+      - {series: 'codis_server_unfit{job="c",instance="n1",group="1",server="r:1"}', values: '1x40'}
+    promql_expr_test:
+      - eval_time: 4m
+        expr: ALERTS{alertname="CodisServerSick", alertstate="firing"}
+        exp_samples:
+          - {labels: 'ALERTS{alertname="CodisServerSick",alertstate="firing",job="c",group="1",server="r:1",severity="warning"}', value: 1}
   - name: CodisDataRollback
     interval: 15s
     input_series:

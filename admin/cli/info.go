@@ -10,6 +10,7 @@ import (
 
 	"codis/admin"
 	"codis/admin/internal/warning"
+	"codis/router/bytesize"
 )
 
 // healthSummaries explains what each health status means for clients.
@@ -41,6 +42,7 @@ func (s *session) printInfo(o admin.Overview) error {
 		}
 		heading = append(heading, []string{"running", text})
 	}
+	heading = slices.Concat(heading, roomRows("memory", o.Headroom.Memory), roomRows("disk", o.Headroom.Disk))
 	if b := o.Backup; b != nil {
 		heading = append(heading, []string{"backup", ago(o.At-b.At) + ", " + b.Location})
 	}
@@ -67,6 +69,29 @@ func (s *session) printInfo(o admin.Overview) error {
 			return err
 		}
 	}
+}
+
+// roomRows shows the headroom of a group or node, and what to do if it is shrinking.
+func roomRows(label string, r *admin.Room) [][]string {
+	if r == nil {
+		return nil
+	}
+	who := "node " + r.Node
+	if r.Group != 0 {
+		who = fmt.Sprint("group ", r.Group)
+	}
+	text := fmt.Sprintf("%s has the least room: %s of %s free", who, bytesize.Format(max(0, r.SizeBytes-r.UsedBytes)), bytesize.Format(r.SizeBytes))
+	if r.FullInSeconds == nil {
+		return [][]string{{label, text}}
+	}
+	text += "; at this rate, it is full in " + strings.TrimSuffix(ago(*r.FullInSeconds*1000+1000), " ago")
+	switch {
+	case r.Command == nil:
+		return [][]string{{label, text + "; add a group, and run codis rebalance"}}
+	case r.Group == 0:
+		text += "; add a node, and then"
+	}
+	return [][]string{{label, text + ":"}, {"", verbatim + CommandLine(r.Command)}}
 }
 
 // problemRows shows a problem's cause, evidence and advice, and each command on its own line for copying.

@@ -269,6 +269,17 @@ func (v View) Drain(r Drain) (Change, error) {
 	if err != nil && !r.Force {
 		return change, fmt.Errorf("%w; FORCE moves as much as fits", err)
 	}
+	before := v.cluster()
+	after, _ := plan.Outcome(v.with(l).cluster())
+	for _, g := range after.Groups {
+		was := before.Groups[slices.IndexFunc(before.Groups, func(o plan.Group) bool { return o.ID == g.ID })]
+		if at := slices.IndexFunc(g.Servers, func(s plan.Server) bool { return s.ID == g.Master }); at >= 0 && g.Master != was.Master && !r.Force {
+			if left := g.Strands(&g.Servers[at]); left != nil {
+				return change, operation.Refuse(topology.CodeBusy, "install the newer version there first, or add a node with the older one; FORCE drains it anyway",
+					"group %d would get a master whose data the Redis version of node %s cannot load", g.ID, after.Machines[left.Machine].ID)
+			}
+		}
+	}
 	return change, nil
 }
 

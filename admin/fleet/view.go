@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net"
 	"slices"
+	"time"
 
 	"codis/admin/fleet/plan"
 	"codis/admin/fleet/supervisor"
@@ -164,6 +165,9 @@ func (v View) cluster() plan.Cluster {
 	for _, m := range f.Servers {
 		if m.Active() {
 			members[m.Group] = append(members[m.Group], m)
+			if at, known := index[m.Node]; known && v.Health[m.Addr].OnProbation(time.Now()) {
+				c.Machines[at].Sick = true
+			}
 		} else if !v.attached(m) && !v.orphaned(m) {
 			c.Machines[index[m.Node]].Stopping++
 		}
@@ -181,7 +185,7 @@ func (v View) cluster() plan.Cluster {
 
 func (v View) group(id int, members []topology.ManagedServer, machines map[string]int) plan.Group {
 	f := v.State.Fleet
-	group := plan.Group{ID: id, Empty: slotsOf(v.State, id) == 0, Remove: slices.Contains(f.Task.Remove, id), Unfit: map[int]bool{}}
+	group := plan.Group{ID: id, Empty: slotsOf(v.State, id) == 0, Remove: slices.Contains(f.Task.Remove, id), Unfit: map[int]bool{}, Older: map[int]bool{}}
 	g, exists := v.State.Groups[id]
 	if group.Site = cmp.Or(g.Site(), v.State.Sites.Primary); exists {
 		group.Master, group.Problem = g.Master, v.problem(g) // an external master has no server ID, so use its address
@@ -209,6 +213,10 @@ func (v View) group(id int, members []topology.ManagedServer, machines map[strin
 		if r := v.Reports[node].Release; r != data && !r.Reads(data) {
 			group.Unfit[i] = true
 		}
+		group.Older[i] = slices.ContainsFunc(members, func(m topology.ManagedServer) bool {
+			own, theirs := v.Reports[node].Release, cmp.Or(v.release(m.Addr), v.Status(m).Release)
+			return own != "" && own != theirs && !own.Reads(theirs)
+		})
 	}
 	return group
 }
@@ -271,8 +279,26 @@ func (v View) StopRisk(node string) string {
 		if others := v.readyWithout(m, f.Drains); useful && v.needed(m, f.Drains) && others < f.Replicas {
 			return fmt.Sprintf("group %d needs its server %s (other servers in sync: %d)", m.Group, m.Addr, others)
 		}
+		if why := v.othersUnfit(m); useful && why != "" {
+			return fmt.Sprintf("group %d needs its server %s, because %s", m.Group, m.Addr, why)
+		}
 	}
 	return ""
+}
+
+// othersUnfit returns a reason if m is the only server of its group that is fit to be the master, and there are others.
+func (v View) othersUnfit(m topology.ManagedServer) (why string) {
+	if v.Health[m.Addr].Unfit() != "" {
+		return ""
+	}
+	for _, server := range v.State.Groups[m.Group].Local().Servers {
+		if h := v.Health[server.Addr]; h.Unfit() != "" {
+			why = fmt.Sprintf("%s is unfit: %s", server.Addr, h.Unfit())
+		} else if server.Addr != m.Addr && h.State.Alive() {
+			return ""
+		}
+	}
+	return why
 }
 
 // Settled reports whether the managed servers match the layout and no task is running.

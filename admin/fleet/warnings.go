@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"codis/admin/fleet/supervisor"
 	"codis/admin/internal/warning"
 	"codis/raftstore/topology"
 	"codis/router/bytesize"
@@ -21,6 +22,7 @@ func (c *Controller) Warnings() (list []warning.Warning) {
 	for _, id := range v.Machines() {
 		problems = append(problems, v.nodeProblems(id)...)
 	}
+	problems = append(problems, v.hostProblems()...)
 	for _, m := range v.members() {
 		problems = append(problems, v.serverProblems(m)...)
 	}
@@ -64,6 +66,24 @@ func (v View) nodeProblems(id string) (list []warning.Problem) {
 			Cause: cause,
 			Remedy: warning.Advise("lower maxmemory or add nodes").
 				Or("if each group's data fits in "+size, warning.Cmd("CODIS.SERVER.CONFIG", "SET", "maxmemory", size))})
+	}
+	return list
+}
+
+// hostProblems returns one notice for each finding, since machines are usually set up alike.
+func (v View) hostProblems() (list []warning.Problem) {
+	var findings []supervisor.Finding
+	nodes := map[supervisor.Finding][]string{}
+	for _, id := range v.Machines() {
+		for _, f := range v.Reports[id].Findings {
+			if nodes[f] = append(nodes[f], id); len(nodes[f]) == 1 {
+				findings = append(findings, f)
+			}
+		}
+	}
+	for _, f := range findings {
+		list = append(list, warning.Problem{Level: warning.LevelNotice, Code: "host-setting", Subject: warning.Node(nodes[f][0]),
+			Cause: fmt.Sprintf("on the host of node %s, %s", strings.Join(nodes[f], ", "), f.Cause), Remedy: warning.Advise("%s; a node checks its host when it starts", f.Fix)})
 	}
 	return list
 }

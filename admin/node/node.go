@@ -218,7 +218,7 @@ func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 func (n *Node) startProber(context.Context, *config.Ports) error {
 	c := probe.DefaultConfig()
 	c.Name = "codis:" + n.store.ID() + ":probe"
-	c.Network, c.Logger, c.Acknowledged = n.platform.Network, n.log, n.Acknowledged
+	c.Network, c.Logger, c.Acknowledged, c.Reports = n.platform.Network, n.log, n.Acknowledged, n.probeReports
 	prober, err := probe.New(c)
 	if err != nil {
 		return err

@@ -39,6 +39,7 @@ var system = Platform{
 type Proxy interface {
 	Start(context.Context) error
 	Drain(context.Context)
+	ClientLimit() (limit int, files, rejecting bool)
 	Stop(context.Context) error
 	Ready() (ok bool, reason string)
 

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"maps"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"codis/admin/config"
 	"codis/admin/fleet/supervisor"
 	"codis/admin/internal/journal"
+	"codis/admin/internal/warning"
 	"codis/migrate/failover"
 	"codis/migrate/probe"
 	"codis/migrate/redis"
@@ -34,6 +36,10 @@ type report struct {
 	// Servers is nil unless the node runs managed servers.
 	Servers *supervisor.Report `json:"servers,omitempty"`
 	admin.NodeReport
+	// At is the node's time in Unix milliseconds.
+	At int64 `json:"at,omitempty"`
+	// clocks has the node's clock minus the leader's, as of its last few reports. A delay can only lower a value.
+	clocks []time.Duration
 }
 
 // reportCache caches decoded reports. The leader reads them several times per second, but each changes only once per second.
@@ -47,6 +53,9 @@ type cachedReport struct {
 	report
 }
 
+// clockSamples is the number of reports from which a node's clock is estimated.
+const clockSamples = 5
+
 // read decodes the reports by node ID, omitting any that this version cannot decode.
 func (r *reportCache) read(texts map[string][]byte) map[string]report {
 	r.mu.Lock()
@@ -55,9 +64,13 @@ func (r *reportCache) read(texts map[string][]byte) map[string]report {
 	for id, text := range texts {
 		one, known := r.last[id]
 		if !known || !bytes.Equal(one.text, text) {
+			earlier := one.clocks
 			one = cachedReport{text: text}
 			if err := json.Unmarshal(text, &one.report); err != nil {
 				continue
+			}
+			if one.At != 0 {
+				one.clocks = append([]time.Duration{time.Until(time.UnixMilli(one.At))}, earlier[:min(len(earlier), clockSamples-1)]...)
 			}
 		}
 		next[id], all[id] = one, one.report
@@ -71,6 +84,7 @@ func (n *Node) report() []byte {
 	stats := n.Stats()
 	text, err := json.Marshal(report{
 		Stats: &stats, Down: n.unreachableServers(), Accounts: n.accounts(), LastReply: n.lastReply(), Servers: n.serverReport(), NodeReport: n.problems(),
+		At: time.Now().UnixMilli(),
 	})
 	if err != nil {
 		n.log.Error("cannot encode the status report", "error", err) // not expected: the report holds only plain values
@@ -82,9 +96,14 @@ func (n *Node) report() []byte {
 // problems returns what only this node can see. To report another problem, add a field here and in package warning.
 func (n *Node) problems() admin.NodeReport {
 	r := admin.NodeReport{TLSError: n.tlsError(), ReloadError: n.reloadError(), Outdated: n.outdatedOptions()}
+	if proxy := n.proxy(); proxy != nil {
+		if limit, files, rejecting := proxy.ClientLimit(); rejecting {
+			r.Clients = &warning.ClientLimit{Max: limit, Files: files}
+		}
+	}
 	if n.serving.Load() { // the store and the journal are open
 		j := n.journal.Load().Status()
-		r.Kept, r.Journal, r.Cloned = j.Copies, journal.Status{Problem: j.Problem, Shortened: j.Shortened}, n.store.Status().Cloned
+		r.Kept, r.Journal, r.Cloned = j.Copies, journal.Status{Problem: j.Problem, Shortened: j.Shortened, Bytes: j.Bytes}, n.store.Status().Cloned
 	}
 	return r
 }
@@ -96,6 +115,50 @@ func (n *Node) nodeReports() map[string]admin.NodeReport {
 		all[id] = r.NodeReport
 	}
 	all[n.store.ID()] = n.problems()
+	clocks := n.probeReports().Clocks
+	common := probe.CommonClock(n.prober.Snapshot(), clocks)
+	for id, clock := range clocks {
+		r := all[id]
+		r.Skew = clock - common
+		all[id] = r
+	}
+	return all
+}
+
+// probeReports returns what the nodes with a lease know about their clocks and managed servers. It is empty on a follower.
+func (n *Node) probeReports() probe.Reports {
+	reports := n.received.read(n.store.Reports())
+	if len(reports) == 0 {
+		return probe.Reports{}
+	}
+	all, s := probe.Reports{Servers: map[string]probe.Reported{}, Clocks: map[string]time.Duration{}}, n.store.State()
+	leases, limit := n.store.Status().Nodes, s.Settings.Duration("lease")
+	for id, r := range reports {
+		if len(r.clocks) == clockSamples && leases[id].Age <= limit {
+			all.Clocks[id] = slices.Max(r.clocks)
+		}
+	}
+	for _, m := range s.Fleet.Servers {
+		if r := reports[m.Node].Servers; m.Active() {
+			one := probe.Reported{}
+			if r != nil && leases[m.Node].Age <= limit {
+				one = r.Servers[m.ID].Symptoms
+				one.DiskFull = r.DiskFull
+			}
+			all.Servers[m.Addr] = one
+		}
+	}
+	return all
+}
+
+// disks returns the disks of the nodes with managed servers. The journal's history counts as free space.
+func (n *Node) disks() map[string]supervisor.Disk {
+	all := map[string]supervisor.Disk{}
+	for id, r := range n.received.read(n.store.Reports()) {
+		if r.Servers != nil {
+			all[id] = supervisor.Disk{Size: r.Servers.Disk.Size, Free: min(r.Servers.Disk.Size, r.Servers.Disk.Free+r.Journal.Bytes)}
+		}
+	}
 	return all
 }
 
@@ -236,7 +299,7 @@ func (n *Node) serverStats() (list []api.ServerFigures) {
 func (n *Node) startFailover(context.Context, *config.Ports) error {
 	c := failover.DefaultConfig()
 	c.Store, c.Watcher, c.Poll, c.Accounts = n.store, n.prober, n.poll, n.accountsOfAll
-	c.Reported, c.VotesEvery = n.reported, c.Tick
+	c.Reported, c.VotesEvery, c.Reconfigured = n.reported, c.Tick, n.prober.Reconfigured
 	c.Keep, c.Name, c.Logger = n.keep, n.store.ID(), n.log
 	promoter, err := failover.New(c)
 	if err != nil {
@@ -256,6 +319,7 @@ func (n *Node) startFailover(context.Context, *config.Ports) error {
 		work.Go(func() { n.reconcile(ctx) })
 		work.Go(func() { n.rotator.Run(ctx) })
 		work.Go(func() { n.pruneScriptUsers(ctx) })
+		work.Go(func() { n.recordSiteOutages(ctx) })
 		n.resignIfIsolated(ctx)
 		work.Wait()
 	})

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"math"
+	"slices"
 	"strconv"
 	"time"
 
@@ -42,4 +43,23 @@ func (n *Node) checkSuccessor(ctx context.Context) {
 	if evidence := failover.FindSuccessor(s, n.prober.Snapshot()); evidence != nil {
 		_, _ = n.store.Propose(ctx, topology.Command{Who: "node " + n.store.ID(), Body: *evidence}) // the next check retries
 	}
+}
+
+// recordSiteOutages adds to the history when another site becomes unreachable, and when it returns. It runs on the leader.
+func (n *Node) recordSiteOutages(ctx context.Context) {
+	repeat(ctx, func() {
+		s := n.store.State()
+		if s.Sites.Primary == "" || s.Format < topology.JournalFormat {
+			return
+		}
+		status := n.store.Status()
+		away := warning.UnreachableSites(warning.Observation{State: s, Status: status, Servers: n.prober.Snapshot(), Now: time.Now()})
+		for _, site := range s.SiteNames() {
+			note := topology.SiteNote{Site: site, Unreachable: slices.Contains(away, site)}
+			leased := slices.ContainsFunc(s.NodesAt(site), func(id string) bool { return status.Nodes[id].Left > 0 && status.Nodes[id].Age < checkInterval })
+			if note.Unreachable != s.NotedUnreachable(site) && (note.Unreachable || leased) { // a new leader has not heard from any node yet
+				_, _ = n.store.Propose(ctx, topology.Command{Who: "leader " + n.store.ID(), Body: note}) // the next check retries
+			}
+		}
+	})
 }

@@ -22,12 +22,14 @@ type member struct {
 	runID   string
 	// memory is the server's used memory, and limit its maxmemory, which replicas do not enforce.
 	memory, limit int64
+	// clock is the server's clock minus this node's. It is nil if the server has not told the time.
+	clock *time.Duration
 	redis.Replication
 }
 
 // memberOf converts a probe result to a member.
 func memberOf(h probe.Health) member {
-	m := member{addr: h.Addr, loading: h.State == probe.StateLoading, runID: h.RunID, memory: h.Memory, limit: h.MaxMemory, Replication: h.Replication}
+	m := member{addr: h.Addr, loading: h.State == probe.StateLoading, runID: h.RunID, memory: h.Memory, limit: h.MaxMemory, clock: new(h.Clock), Replication: h.Replication}
 	switch {
 	case h.State == probe.StateUnknown:
 		m.err = fmt.Errorf("it has not been probed yet")
@@ -51,6 +53,9 @@ type criteria struct {
 	lastOffset int64
 	// caps are the known capabilities of the servers, by address.
 	caps map[string]redis.Capabilities
+	// unfit lists the servers that are not fit to be a master, and clock is the master's probe.Health.Clock.
+	unfit []string
+	clock time.Duration
 	// origin is the stream that the master replicated before its promotion. It is nil if that promotion was more than maxLinkDown
 	// ago.
 	origin *topology.Origin
@@ -286,5 +291,9 @@ func shortID(id string) string {
 
 // memberFrom converts the result of a direct query to a member.
 func memberFrom(f redis.Facts, err error) member {
-	return member{addr: f.Addr, err: err, loading: f.Loading, runID: f.RunID, memory: f.Memory, limit: f.MaxMemory, Replication: f.Replication}
+	m := member{addr: f.Addr, err: err, loading: f.Loading, runID: f.RunID, memory: f.Memory, limit: f.MaxMemory, Replication: f.Replication}
+	if f.ClockKnown {
+		m.clock = &f.ClockSkew
+	}
+	return m
 }

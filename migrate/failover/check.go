@@ -95,6 +95,9 @@ func (t *promoting) catchUp(ctx context.Context) error {
 	if !t.before.sharesStream(master.ReplID) {
 		return fmt.Errorf("server %s does not share the replication ID of %s", t.To, t.From)
 	}
+	if err := checkClocksOf(memberFrom(master, nil), t.before, t.run.c.cfg.Watcher.Snapshot()[t.From]); err != nil {
+		return fmt.Errorf("server %s cannot be promoted: %w", t.To, err)
+	}
 	poll := time.NewTicker(2 * time.Millisecond)
 	defer poll.Stop()
 	for {

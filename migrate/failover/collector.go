@@ -40,6 +40,7 @@ var (
 	cpuDesc          = describe("server_cpu_seconds_total", "Total CPU time since the server started.", ofServer)
 	persistentDesc   = describe("server_persistent", "1 if AOF or RDB persistence is enabled, 0 if the server restarts empty; absent if unknown.", ofServer)
 	divergedDesc     = describe("server_diverged", "1 if the replica has rejected replicated commands and needs a full resynchronization.", ofServer)
+	unfitDesc        = describe("server_unfit", "1 if the server is not fit to be a master, because of its disk, its clock or repeated crashes.", ofServer)
 	certificateDesc  = describe("server_certificate_expires_timestamp_seconds", "Expiry time of the TLS certificate that the server presents, in Unix seconds; 0 without TLS.", ofServer)
 	lagDesc          = describe("server_lag_bytes", "Replication lag in bytes; absent if unknown.", ofServer)
 )
@@ -92,6 +93,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 			if keys := h.Keys; keys >= 0 {
 				out.gauge(keysDesc, float64(keys), server.Addr, label)
 			}
+			out.gauge(unfitDesc, number(h.Unfit() != ""), server.Addr, label)
 			out.gauge(divergedDesc, number(h.Diverged(g)), server.Addr, label)
 			if !isMaster && !g.Remote(server.Addr) && !h.Diverged(g) && h.State == probe.StateUp && h.LinkUp && h.Follows == g.Master {
 				inSync++

@@ -32,6 +32,8 @@ type Watcher interface {
 type Config struct {
 	Store   tasks.Store
 	Watcher Watcher
+	// Reconfigured is probe.Prober.Reconfigured. It may be nil.
+	Reconfigured func(addrs ...string)
 	// Poll returns the voters' current reports. It must not block.
 	Poll func() probe.Poll
 	// Accounts returns the nodes' write counts for former masters, by node ID. It may be nil, and must not block.

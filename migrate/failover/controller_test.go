@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -151,7 +152,7 @@ func TestFailoverOncePerInterval(t *testing.T) {
 		}
 	}
 	second, first := g.Master, g.FailoverAt
-	c.servers[second].Kill()
+	c.servers[second].Pause(t)
 	next := c.others()[0].Addr
 	if next == c.first.Addr {
 		next = c.others()[1].Addr
@@ -164,6 +165,20 @@ func TestFailoverOncePerInterval(t *testing.T) {
 	if apart := time.Duration(g.FailoverAt-first) * time.Millisecond; apart < 3*time.Second {
 		t.Errorf("it came after %s", apart)
 	}
+}
+
+func TestIntervalDoesNotSpareADeadMaster(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, clusterSpec{replicas: 2, settings: append(slices.Clone(quickly), "failover-interval", "1h")})
+	c.first.Kill()
+	g := c.wait("a failover", func(g topology.Group) bool { return g.Master != c.first.Addr && g.Promotion == nil })
+	for _, s := range g.Servers {
+		if s.Addr != g.Master && s.Addr != c.first.Addr {
+			c.waitFollows(s.Addr)
+		}
+	}
+	c.servers[g.Master].Kill()
+	c.wait("the next one", func(now topology.Group) bool { return now.Master != g.Master && now.Promotion == nil })
 }
 
 // TestSwitchover checks that no write is lost and that the old master needs no full resynchronization.

@@ -2,6 +2,7 @@ package failover
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"codis/migrate/probe"
@@ -90,7 +91,13 @@ func decide(s *topology.State, g topology.Group, o view) ([]action, []Alarm) {
 			d.raise(Alarm{Code: "observer-suspect", Server: g.Master, Text: fmt.Sprintf("its master %s is unreachable, but failover has not started: %s", g.Master, j),
 				Advice: "check the network of these nodes"})
 		}
+		d.relieve()
+		d.paceSyncs()
 		d.maintainRoles()
+	}
+	d.reportFailing()
+	if slices.ContainsFunc(d.alarms, func(a Alarm) bool { return a.Code == "replica-differs" || a.Code == "sync-failing" }) {
+		d.add(action{step: stepReread}) // probes rarely read settings, so these may have been changed long ago
 	}
 	return d.actions, d.alarms
 }

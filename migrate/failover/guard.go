@@ -110,7 +110,7 @@ func (gd guard) outdated(g topology.Group, o view) []probe.Health {
 	var list []probe.Health
 	for _, server := range g.Local().Servers {
 		h, t := o.seen[server.Addr], gd.logins[server.Addr]
-		if server.Addr == g.Master || h.RunID == "" || h.Role != redis.RoleReplica || h.State != probe.StateUp && h.State != probe.StateSyncing {
+		if server.Addr == g.Master || o.resting(h, o.now) || h.RunID == "" || h.Role != redis.RoleReplica || h.State != probe.StateUp && h.State != probe.StateSyncing {
 			continue
 		}
 		lost := want != "" && !h.LinkUp && h.At.After(t.at) && (gd.closed || o.now.Sub(t.at) > guardLinkTimeout)
@@ -158,7 +158,7 @@ func (r *reconciler) keepGuard(ctx context.Context, a action) error {
 		return nil
 	}
 	gd := r.guardOf(s, g)
-	o := view{seen: r.c.cfg.Watcher.Snapshot(), now: time.Now()}
+	o := view{seen: r.c.cfg.Watcher.Snapshot(), now: time.Now(), groupState: r.state()}
 	on := s.Settings.Bool("restart-guard")
 	renew := on && gd.renew(o.now)
 	// The first round keeps the just-generated password and only drops older ones. Right after a promotion, replicas are still

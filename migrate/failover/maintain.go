@@ -83,7 +83,7 @@ func (d *decision) maintainReplica(h probe.Health) {
 	case h.RunID == d.master.RunID:
 		d.raise(Alarm{Code: "server-twice", Server: h.Addr, Text: fmt.Sprintf("%s and its master %s are the same server", h.Addr, d.g.Master)}.
 			WithChoice("", forceCommand("DETACH", d.g.ID, h.Addr)))
-	case d.awaitsBound(fork, h):
+	case d.awaitsBound(fork, h), !h.LinkUp && d.o.resting(h, d.o.now):
 	case site != d.s.Nodes[d.o.leader].Site && site == d.s.Sites.FormerServing(): // the old site's nodes may still use it
 	case h.Role == redis.RoleMaster:
 		d.follow(h.Addr, fork, "it reports the master role")

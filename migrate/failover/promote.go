@@ -175,9 +175,10 @@ func (r *reconciler) ready(ctx context.Context, s *topology.State, g topology.Gr
 			return fmt.Errorf("the master is unreachable: %w; CODIS.GROUP PROMOTE %d %s FORCE replaces it and discards its unreplicated writes", master.err, g.ID, addr)
 		}
 		candidate := queryMember(ctx, redis.TargetFor(s, g.ID, addr))
-		rule := criteriaFor(s, g, r.c.cfg.Watcher.Snapshot(), outage{now: time.Now()})
+		seen := r.c.cfg.Watcher.Snapshot()
+		rule := criteriaFor(s, g, seen, outage{now: time.Now()})
 		rule.replID, rule.origin = master.ReplID, nil
-		unfit := candidate.checkEligible(rule)
+		unfit := cmp.Or(checkClocksOf(master, candidate, seen[g.Master]), candidate.checkEligible(rule))
 		behind := master.Offset - candidate.Offset
 		switch {
 		case unfit == nil && candidate.overLimit() && (master.limit == 0 || candidate.limit < master.limit):

@@ -48,10 +48,11 @@ func (r *reconciler) promotion(ctx context.Context, _ action) error {
 	t.durations.last = t.began
 	t.durations.done("begin")
 	defer t.close()
-	limit, cancel := context.WithTimeout(ctx, barrierLimit(s)+3*r.c.cfg.StepTimeout)
+	patience := t.patience()
+	limit, cancel := context.WithTimeout(ctx, barrierLimit(s)+patience+3*r.c.cfg.StepTimeout)
 	defer cancel()
 	result := Result{}
-	done, err := t.change(limit)
+	done, err := t.change(limit, patience)
 	if err == nil {
 		result = Result{Pause: time.Since(t.began), Note: done.Note, LostBytes: t.lost(done.Fork)}
 		done.PauseMS = result.Pause.Milliseconds()
@@ -136,11 +137,12 @@ func (t *promoting) resume() {
 func (t *promoting) target(addr string) redis.Target { return redis.TargetFor(t.s, t.g.ID, addr) }
 
 // change makes the candidate the master, and returns the command that completes the promotion.
-func (t *promoting) change(ctx context.Context) (topology.PromotionDone, error) {
+func (t *promoting) change(ctx context.Context, patience time.Duration) (topology.PromotionDone, error) {
 	none := topology.PromotionDone{}
 	if err := t.barrier(ctx); err != nil {
 		return none, err
 	}
+	t.awaitOldMaster(ctx, patience)
 	t.durations.done("barrier")
 	ctx, cancel := context.WithTimeout(ctx, 2*t.run.c.cfg.StepTimeout)
 	defer cancel()

@@ -50,7 +50,8 @@ func TestClockSkewDoesNotBlockFailover(t *testing.T) {
 	m := &memory{Memory: topologytest.New(t)}
 	m.Must(topology.GroupAdd{ID: 1, Servers: []topology.Server{{Addr: "127.0.0.1:1", RunID: "a", ReplID: "h1"}, {Addr: "127.0.0.1:2", RunID: "b", ReplID: "h1"}}})
 	s, g := m.State(), m.group()
-	seen := map[string]probe.Health{"127.0.0.1:2": {Addr: "127.0.0.1:2", State: probe.StateUp, RunID: "b", Replication: replica("", 5).Replication}}
+	seen := map[string]probe.Health{"127.0.0.1:1": {Contact: probe.ContactAccepted},
+		"127.0.0.1:2": {Addr: "127.0.0.1:2", State: probe.StateUp, RunID: "b", Replication: replica("", 5).Replication}}
 	for ago, want := range map[time.Duration]bool{-24 * time.Hour: true, -time.Second: false, time.Second: false, 61 * time.Second: true} {
 		g.FailoverAt = now.Add(-ago).UnixMilli()
 		if p := readiness(s, g, view{seen: seen, now: now}); p.Possible != want {

@@ -14,6 +14,8 @@ type rank struct {
 	member
 	// intact is false if the copy has diverged, or lacks a part of its data.
 	intact bool
+	// fit is false for a server in criteria.unfit, and punctual for one whose clock would make it delete keys early.
+	fit, punctual bool
 	// stream is a replication ID, and offset the copy's position in that stream.
 	stream string
 	offset int64
@@ -24,7 +26,9 @@ type rank struct {
 
 // rank returns what a server's replication state says about its data.
 func (m member) rank(r criteria) rank {
-	k := rank{member: m, intact: !m.diverged(r) && !m.Emptied, stream: m.ReplID, offset: m.Offset}
+	k := rank{member: m, intact: !m.diverged(r) && !m.Emptied, stream: m.ReplID, offset: m.Offset,
+		fit: !slices.Contains(r.unfit, m.addr)}
+	k.punctual = m.clock == nil || *m.clock-r.clock <= probe.MaxSkew || r.durability > 0 // which allows only the newest replica
 	if m.sharesStream(r.replID) || m.atOrigin(r) {
 		k.stream, k.offset = r.replID, m.commonOffset(r)
 	}
@@ -45,15 +49,16 @@ func (c dataCopy) rank(r criteria) rank {
 	return k
 }
 
-// compare returns a positive number if a is the better master. An intact copy wins, then the newer one: by offset within a stream,
-// otherwise by heartbeat, and as a last resort by key count. Ties go to a server within its maxmemory, then to the lower
-// replica-priority.
+// compare returns a positive number if a is the better master. An intact copy wins, then one that would not expire keys early, and
+// then the newer one: by offset within a stream, otherwise by heartbeat, and as a last resort by key count. Ties go to a fit server,
+// to one within its maxmemory, and then to the lower replica-priority.
 func (a rank) compare(b rank) int {
 	newer := cmp.Or(slices.Compare(a.heartbeat[:], b.heartbeat[:]), cmp.Compare(a.keys, b.keys))
 	if a.stream == b.stream && a.stream != "" {
 		newer = cmp.Compare(a.offset, b.offset)
 	}
-	return cmp.Or(prefer(a.intact, b.intact), newer, prefer(!a.overLimit(), !b.overLimit()), cmp.Compare(b.Priority, a.Priority), cmp.Compare(b.addr, a.addr))
+	return cmp.Or(prefer(a.intact, b.intact), prefer(a.punctual, b.punctual), newer, prefer(a.fit, b.fit),
+		prefer(!a.overLimit(), !b.overLimit()), cmp.Compare(b.Priority, a.Priority), cmp.Compare(b.addr, a.addr))
 }
 
 // prefer orders false before true.

@@ -40,10 +40,28 @@ func readiness(s *topology.State, g topology.Group, o view) Prospect {
 		return Prospect{Why: best.String()}
 	case !s.Settings.Bool("failover"):
 		return Prospect{Candidate: best.addr, Why: "the failover setting is no"}
-	case g.FailoverAt != 0 && next > 0 && next <= 2*interval: // a longer wait can only come from clock skew, and is ignored
+	case g.FailoverAt != 0 && next > 0 && next <= 2*interval && mayBeRunning(g, o.seen): // a longer wait can only come from clock skew, and is ignored
 		return Prospect{Candidate: best.addr, Why: fmt.Sprintf("the group's last failover was less than %s ago (failover-interval), and the next is allowed in %s", interval, max(time.Second, next.Round(time.Second)))}
 	}
 	return Prospect{Possible: true, Candidate: best.addr, Why: "to " + best.addr}
+}
+
+// mayBeRunning reports whether a master that does not reply may only be busy or cut off. Its successor could then fail in the same way.
+func mayBeRunning(g topology.Group, seen map[string]probe.Health) bool {
+	master := seen[g.Master]
+	return master.Contact == probe.ContactAccepted || master.Failures > 0 && StillReplicating(g, seen) != ""
+}
+
+// StillReplicating returns a replica that has received data from its master since this node found that down, or "".
+func StillReplicating(g topology.Group, seen map[string]probe.Health) string {
+	for _, server := range g.Servers {
+		h := seen[server.Addr]
+		received := h.At.Add(-h.IdleFor - time.Second) // IdleFor is rounded down to seconds
+		if h.State == probe.StateUp && h.LinkUp && h.MasterAddr == g.Master && received.After(seen[g.Master].Since) {
+			return server.Addr
+		}
+	}
+	return ""
 }
 
 // outage is the current time and a lower bound on the master's downtime.
@@ -57,9 +75,12 @@ func criteriaFor(s *topology.State, g topology.Group, seen map[string]probe.Heal
 	master, recorded := seen[g.Master], g.Servers[indexOf(g, g.Master)]
 	down.downtime = max(down.downtime, downtime(master, recorded, down.now))
 	r := criteria{replID: recorded.ReplID, migrated: g.Migrated, maxLinkDown: down.downtime + s.Settings.Duration("failover-max-link-down"), lastOffset: -1, runIDs: map[string]string{}, caps: map[string]redis.Capabilities{},
-		durability: s.Settings.Int("durability-replicas"), diverged: g.Diverged, volatile: master.Durable == redis.DurableNo}
+		durability: s.Settings.Int("durability-replicas"), diverged: g.Diverged, clock: master.Clock, volatile: master.Durable == redis.DurableNo}
 	for _, server := range g.Servers {
 		r.runIDs[server.Addr], r.caps[server.Addr] = server.RunID, seen[server.Addr].Capabilities
+		if seen[server.Addr].Unfit() != "" {
+			r.unfit = append(r.unfit, server.Addr)
+		}
 	}
 	if run, ok := master.Run(recorded.RunID); ok && run.ReplID == recorded.ReplID {
 		r.lastOffset = run.Offset

@@ -44,9 +44,13 @@ type groupState struct {
 	resultEpoch uint64
 	// failure is the reason why the last promotion failed or could not start.
 	failure string
-	waiting waiting
-	guard   guard
-	saves   saveCount
+	// failing has the other steps whose last attempt failed.
+	failing map[key]failing
+	// relievedAt is when the last attempt to replace an unfit master ended.
+	relievedAt time.Time
+	waiting    waiting
+	guard      guard
+	saves      saveCount
 	// written is the last heartbeat that was written after client writes.
 	written position.Heartbeat
 	// servers is keyed by address.
@@ -61,6 +65,7 @@ type serverState struct {
 	foreign  foreignProcess
 	compared comparison
 	lock     lock
+	syncs    syncSeries
 }
 
 func newReconciler(c *Controller, group int) *reconciler {
@@ -132,7 +137,7 @@ func (r *reconciler) run(ctx context.Context) error {
 // reconcile makes one decision, and starts the actions that are neither running nor delayed.
 func (r *reconciler) reconcile(ctx context.Context, s *topology.State) {
 	g, o := s.Groups[r.group], view{seen: r.c.cfg.Watcher.Snapshot(), reports: *r.c.reports.Load(), now: time.Now()}
-	o.groupState = r.update(func(st *groupState) { st.observe(g, o.seen, o.now) })
+	o.groupState = r.update(func(st *groupState) { st.observe(g, o.seen, o.now); st.countSyncs(s, g, o.seen, o.now) })
 	actions, alarms := decide(s, g, o)
 	r.update(func(st *groupState) { st.alarms = alarms })
 	for _, a := range actions {
@@ -144,16 +149,18 @@ func (r *reconciler) reconcile(ctx context.Context, s *topology.State) {
 func (r *reconciler) execute(ctx context.Context, a action) error {
 	err := steps[a.step].do(r, ctx, a)
 	if errors.Is(err, errHeld) {
-		return nil // reported by an alarm
+		err = nil // reported by an alarm
 	}
 	failure := ""
 	if err != nil && ctx.Err() == nil && !errors.Is(err, tasks.ErrStale) {
 		failure = err.Error()
 		r.c.log.Warn("group maintenance step failed; retrying", "group", r.group, "step", steps[a.step].name, "server", a.addr, "error", err)
 	}
-	if a.key() == promotionKey {
-		r.update(func(st *groupState) { st.failure = failure })
-	}
+	r.update(func(st *groupState) {
+		if st.noteOutcome(a, failure, time.Now()); a.key() == promotionKey {
+			st.failure = failure
+		}
+	})
 	return err
 }
 

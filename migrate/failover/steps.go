@@ -53,6 +53,12 @@ const (
 	stepAdopt
 	// stepEvict is stepGuard for a master with replicas that have left the group.
 	stepEvict
+	// stepRelieve switches over from an unfit master.
+	stepRelieve
+	// stepPace delays the next full synchronization of a replica.
+	stepPace
+	// stepReread has the settings of the group's servers read again.
+	stepReread
 )
 
 // steps describes every step. Each is idempotent, and checks the state again before it changes a server.
@@ -81,12 +87,15 @@ var steps = [...]struct {
 	stepTakeOver:  {"take over from a lost site", (*reconciler).takeOverGroup},
 	stepAdopt:     {"keep a returned master", (*reconciler).adoptMaster},
 	stepEvict:     {"disconnect former replicas", (*reconciler).evictFormerReplicas},
+	stepRelieve:   {"replace an unfit master", (*reconciler).relieveMaster},
+	stepPace:      {"delay a synchronization", (*reconciler).pauseSyncs},
+	stepReread:    {"read the settings", (*reconciler).reread},
 }
 
 // rest returns the delay after a successful step before the same action may run again.
 func (s step) rest(c Config) time.Duration {
 	switch s {
-	case stepMaster, stepFollow:
+	case stepMaster, stepFollow, stepReread:
 		return c.CareEvery
 	case stepHeartbeat, stepGuard, stepEvict: // aligned to the clock, so that all groups share one wakeup
 		return period.Left(time.Now(), time.Second)
@@ -131,11 +140,11 @@ var promotionKey = key{step: stepPromote}
 
 func (a action) key() key {
 	switch a.step {
-	case stepPromote, stepBegin, stepHandOver, stepTakeOver:
+	case stepPromote, stepBegin, stepHandOver, stepTakeOver, stepRelieve:
 		return promotionKey
 	case stepMaster, stepFollow, stepForget, stepConnect:
 		return key{stepFollow, a.addr}
-	case stepGuard, stepEvict:
+	case stepGuard, stepEvict, stepPace:
 		return key{step: stepGuard}
 	case stepHeartbeat, stepBound:
 		return key{step: a.step}
@@ -153,6 +162,15 @@ func (r *reconciler) record(ctx context.Context, a action) error {
 
 func (r *reconciler) note(ctx context.Context, a action) error {
 	r.noteOnce(ctx, a.addr, a.level, a.reason)
+	return nil
+}
+
+func (r *reconciler) reread(context.Context, action) error {
+	for _, server := range r.c.store.State().Groups[r.group].Servers {
+		if r.c.cfg.Reconfigured != nil {
+			r.c.cfg.Reconfigured(server.Addr)
+		}
+	}
 	return nil
 }
 

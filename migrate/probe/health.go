@@ -118,6 +118,14 @@ type Health struct {
 	CertificateExpiry time.Time
 	// CannotPersist reports that the server rejects writes with MISCONF.
 	CannotPersist bool
+	Symptoms
+	// Reported is zero unless the server is managed and this node is the leader.
+	Reported Reported
+	// Skew is the server's clock minus CommonClock, and Clock is that clock minus this node's. An unknown clock counts as the common one.
+	Skew, Clock time.Duration
+	// Troubles is empty for a healthy server, and must not be modified. unfitAt is when Unfit last had a reason.
+	Troubles []Trouble
+	unfitAt  time.Time
 	// Blocked is the last command known to have blocked the server.
 	Blocked Blocked
 	// Contact is the outcome of the connection attempt if the last probe failed.
@@ -151,6 +159,8 @@ type Load struct {
 	// OpsPerSecond includes the cluster's own commands. Hits and Misses count keyspace lookups.
 	OpsPerSecond, Clients, Hits, Misses int64
 	CPU                                 time.Duration
+	// FullSyncs counts the full synchronizations that the server has served.
+	FullSyncs int64
 	// Told is when these values were requested.
 	Told time.Time
 }
@@ -232,8 +242,13 @@ type observation struct {
 	replication *redis.Replication
 	// acknowledged is the result of Config.Acknowledged before the probe was sent.
 	acknowledged uint64
-	// load, maxMemory and policy are set only by a full probe.
+	// backlog is the value of repl-backlog-size.
+	backlog int64
+	// diskWait is the end of the last slow operation on the AOF, by the server's clock. It is zero if unknown.
+	diskWait time.Time
+	// load, vitals, maxMemory and policy are set only by a full probe.
 	load      *Load
+	vitals    vitals
 	maxMemory int64
 	policy    string
 	sentinels *int
@@ -257,7 +272,7 @@ func (o observation) sent() time.Time { return o.at.Add(-o.rtt) }
 func (h Health) restarted(before Health) Health {
 	run, _ := before.Run(before.RunID)
 	h.Runs = append(slices.Clone(h.Runs[max(0, len(h.Runs)+1-maxRuns):]), run)
-	h.Load, h.Capabilities = Load{Keys: -1, Memory: -1}, redis.Capabilities{}
+	h.Load, h.Capabilities, h.Symptoms = Load{Keys: -1, Memory: -1}, redis.Capabilities{}, Symptoms{}
 	return h
 }
 
@@ -313,16 +328,21 @@ func (h Health) after(o observation, downFailures int, timeouts Patience) Health
 		if next.State == StateUp && next.Syncing {
 			next.State = StateSyncing
 		}
+		next.Symptoms = h.symptomsAfter(o)
 		next = next.copied().withMark(o)
 	}
 	if o.runID != "" {
 		if was := h.RunID; was != "" && was != o.runID {
 			next = next.restarted(h)
+			next.vitals = o.vitals
 		}
 		next.RunID = o.runID
 	}
 	if o.capabilities != nil {
 		next.Capabilities = *o.capabilities
+	}
+	if o.backlog > 0 { // the capabilities are read too rarely to compare two servers right after a change
+		next.Backlog = o.backlog
 	}
 	if o.cannotPersist != nil {
 		next.CannotPersist = *o.cannotPersist

@@ -173,6 +173,17 @@ func (p *Prober) Look(addrs ...string) {
 	}
 }
 
+// Reconfigured makes the next probes of the servers read their capabilities again.
+func (p *Prober) Reconfigured(addrs ...string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, addr := range addrs {
+		if w, ok := p.watches[addr]; ok {
+			w.reconfigured.Store(true)
+		}
+	}
+}
+
 func (p *Prober) pace() (interval, timeout time.Duration) {
 	return time.Duration(p.interval.Load()), time.Duration(p.timeout.Load())
 }
@@ -264,6 +275,11 @@ func (p *Prober) publishOnce() {
 	p.mu.Unlock()
 
 	computeLag(healths, tracks, lagMaxIntervals*max(interval, p.cfg.Interval))
+	reports := Reports{}
+	if p.cfg.Reports != nil {
+		reports = p.cfg.Reports()
+	}
+	judge(healths, p.Snapshot(), reports, now)
 	p.snapshot.Store(&healths)
 	for ch := range subs {
 		notify(ch)
@@ -294,6 +310,8 @@ type Config struct {
 	// Acknowledged returns the number of writes that a server has acknowledged to this node. It may be nil. It is called
 	// concurrently and must not block.
 	Acknowledged func(addr string) uint64
+	// Reports returns what the nodes have told this one. It may be nil, and must not block.
+	Reports func() Reports
 	// Network is nil for the operating system's.
 	Network resp.Network
 	// Logger receives a line for each state change of a server. It may be nil.

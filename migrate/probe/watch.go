@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"strconv"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -29,6 +30,8 @@ type watch struct {
 	health   Health
 	track    track
 	frequent bool // see SetPace
+	// reconfigured requests the capabilities with the next probe.
+	reconfigured atomic.Bool
 
 	conn  *resp.Client
 	fresh bool // the run ID has not been read on conn yet
@@ -45,6 +48,11 @@ type watch struct {
 	// steady reports whether the last probe found the server up.
 	steady  bool
 	backoff time.Duration
+	// delayedAt is when a reply last came late, and clock the server's minus this node's.
+	delayedAt time.Time
+	clock     time.Duration
+	// overdue is a probe that has timed out but is still awaited, or nil.
+	overdue *request
 	// stuck is when the server became hung or busy. It is zero while the server responds normally.
 	stuck time.Time
 }
@@ -52,6 +60,7 @@ type watch struct {
 // run probes the server until ctx is done.
 func (w *watch) run(ctx context.Context) {
 	defer w.disconnect()
+	defer w.dropOverdue()
 	interval, _ := w.prober.pace()
 	timer := time.NewTimer(w.untilSlot(interval))
 	defer timer.Stop()
@@ -69,6 +78,7 @@ func (w *watch) run(ctx context.Context) {
 			return
 		}
 		h := w.prober.report(w, o)
+		w.clock = h.clock
 		w.steady, w.master, w.unlinked = h.State == StateUp, h.Role == redis.RoleMaster, h.Role == redis.RoleReplica && !h.LinkUp
 		if h.State != state {
 			w.log(ctx, h, state)
@@ -99,7 +109,7 @@ func (w *watch) log(ctx context.Context, h Health, was State) {
 // pause returns the delay until the next probe: the rest of the interval, or a backoff if the server is down or denies access.
 func (w *watch) pause(s State, spent time.Duration) time.Duration {
 	interval, _ := w.prober.pace()
-	if s != StateDown && s != StateHung && s != StateDenied {
+	if s != StateDown && s != StateHung && s != StateDenied || w.overdue != nil {
 		w.backoff = interval
 		interval = w.prober.intervalOf(w)
 		if s == StateUp {
@@ -128,6 +138,7 @@ func (w *watch) probe(ctx context.Context) observation {
 		o = w.attempt(ctx, timeout)
 		o.suspended = took
 	}
+	o = w.collectOverdue(ctx, o)
 	o.coveredFrom = begin.Add(-interval)
 	return o
 }
@@ -172,20 +183,65 @@ func (w *watch) try(ctx context.Context) observation {
 			w.capable, w.probes = false, 0
 		}
 	}
-	q := w.queries()
-	cmds := make([][]string, len(q))
-	for i := range q {
-		cmds[i] = q[i].args
+	p := request{conn: w.conn, queries: w.queries()}
+	cmds := make([][]string, len(p.queries))
+	for i, q := range p.queries {
+		cmds[i] = q.args
 	}
-	acknowledged := uint64(0)
 	if count := w.prober.cfg.Acknowledged; count != nil {
-		acknowledged = count(w.target.Addr) // before the probe is sent; see Mark
+		p.acknowledged = count(w.target.Addr) // before the probe is sent; see Mark
 	}
-	sent := time.Now()
-	replies, err := w.conn.Pipeline(ctx, cmds...)
-	o := observation{at: time.Now(), acknowledged: acknowledged, ip: w.conn.IP(), certificateExpiry: w.conn.CertificateExpiry()}
+	p.sent = time.Now()
+	if err := w.conn.Send(ctx, cmds...); err != nil {
+		return w.read(ctx, p, nil, err)
+	}
+	deadline, _ := ctx.Deadline()
+	replies, err := w.conn.Collect(ctx, len(cmds), time.Until(deadline))
+	if err == os.ErrDeadlineExceeded && w.master && w.overdue == nil && w.conn.Send(context.WithoutCancel(ctx), latency.args) == nil { // unwrapped, so the connection is usable
+		p.queries, w.overdue, w.conn = append(p.queries, latency), &p, nil
+	}
+	return w.read(ctx, p, replies, err)
+}
+
+var latency = query{[]string{"LATENCY", "LATEST"}, (*observation).readLatency}
+
+// request is a probe that has been sent.
+type request struct {
+	conn         *resp.Client
+	queries      []query
+	sent         time.Time
+	acknowledged uint64
+}
+
+// collectOverdue replaces the outcome of a failed probe with that of an overdue one, if its replies have arrived by now. A
+// master that waits for its disk in each iteration of its event loop needs several of them to serve a new connection.
+func (w *watch) collectOverdue(ctx context.Context, failed observation) observation {
+	p := w.overdue
+	if p == nil || failed.state != StateUnknown || failed.contact != ContactAccepted {
+		w.dropOverdue()
+		return failed
+	}
+	replies, err := p.conn.Collect(ctx, len(p.queries), time.Millisecond)
+	if err == os.ErrDeadlineExceeded {
+		return failed
+	}
+	w.overdue, w.conn = nil, p.conn
+	return w.read(ctx, *p, replies, err)
+}
+
+func (w *watch) dropOverdue() {
+	if w.overdue != nil {
+		w.overdue.conn.Close()
+		w.overdue = nil
+	}
+}
+
+// read turns the outcome of a request into an observation.
+func (w *watch) read(ctx context.Context, p request, replies []resp.Reply, err error) observation {
+	q, sent := p.queries, p.sent
+	o := observation{at: time.Now(), acknowledged: p.acknowledged, ip: p.conn.IP(), certificateExpiry: p.conn.CertificateExpiry()}
 	o.rtt = o.at.Sub(sent)
-	if err != nil || len(replies) != len(cmds) {
+	if err != nil || len(replies) != len(q) {
 		// After a timeout, the late reply would be mistaken for that of the next request, so the connection cannot be reused.
 		w.disconnect()
 		o.contact, o.err = contactOf(err), redis.Explain(w.target.Addr, err)
@@ -203,7 +259,14 @@ func (w *watch) try(ctx context.Context) observation {
 	if o.runID != "" && o.runID != w.runID {
 		w.capable, w.runID = false, o.runID
 	}
-	if o.state == StateUp && (!w.capable || w.probes%capabilitiesEvery == 0) {
+	if o.rtt >= slowProbe || !w.stuck.IsZero() {
+		w.delayedAt = o.at
+	}
+	if w.probes++; o.state == StateUp && w.capable && o.rtt >= slowProbe && o.diskWait.After(sent.Add(w.clock-time.Second)) {
+		w.stuck = time.Time{}
+		return o // another query would time out
+	}
+	if o.state == StateUp && (w.reconfigured.Swap(false) || !w.capable || w.probes%capabilitiesEvery == 1) {
 		caps, err := redis.AskCapabilities(ctx, w.conn)
 		if err != nil {
 			w.disconnect()
@@ -218,7 +281,6 @@ func (w *watch) try(ctx context.Context) observation {
 	case o.state == StateUp && !w.stuck.IsZero():
 		o.blocked, w.stuck = w.querySlowLog(ctx, w.stuck), time.Time{}
 	}
-	w.probes++
 	w.fresh, w.uncounted = w.fresh && o.runID == "", w.uncounted && !o.counted()
 	// Only a new handshake shows a renewed or expired certificate.
 	if o.state == StateDenied || w.conn.Secured() && w.probes%capabilitiesEvery == 0 {
@@ -312,6 +374,9 @@ func (w *watch) queries() []query {
 	} else if !w.master {
 		q[0].args = []string{"INFO"} // Replication.Rejected needs the full INFO output
 	}
+	if time.Since(w.delayedAt) < lingers || !w.stuck.IsZero() {
+		q = append(q, latency)
+	}
 	sites := w.prober.heartbeats.Load()
 	if !w.master && (sites || w.unlinked) {
 		q = append(q, query{[]string{"GET", fence.HeartbeatKey}, (*observation).readHeartbeat})
@@ -340,7 +405,7 @@ func (o *observation) readInfo(addr string, r resp.Reply) resp.Info {
 	}
 	info := resp.ParseInfo(r.Text())
 	found := redis.ParseReplication(info)
-	o.replication, o.followers = &found, redis.Followers(info)
+	o.replication, o.followers, o.backlog = &found, redis.Followers(info), info.Int("repl_backlog_size")
 	o.state = StateUp
 	return info
 }
@@ -355,11 +420,12 @@ func (o *observation) readAll(addr string, r resp.Reply) {
 		Memory: info.Int("used_memory"), Counted: info.Int("used_memory") - info.Int("mem_not_counted_for_evict"), Evicted: info.Int("evicted_keys"),
 		OpsPerSecond: info.Int("instantaneous_ops_per_sec"), Clients: info.Int("connected_clients"),
 		Hits: info.Int("keyspace_hits"), Misses: info.Int("keyspace_misses"), CPU: seconds(info["used_cpu_sys"]) + seconds(info["used_cpu_user"]),
+		FullSyncs: info.Int("sync_full"),
 	}
 	for _, keys := range redis.ParseKeyspace(info) {
 		load.Keys += keys
 	}
-	o.load, o.maxMemory, o.policy = &load, info.Int("maxmemory"), info["maxmemory_policy"]
+	o.load, o.vitals, o.maxMemory, o.policy = &load, readVitals(info, o.sent(), o.rtt), info.Int("maxmemory"), info["maxmemory_policy"]
 }
 
 // seconds parses a fractional number of seconds. It returns 0 for invalid input.

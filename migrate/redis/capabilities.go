@@ -49,6 +49,8 @@ type Settings struct {
 	// MaxBulk is the maximum length of a value, and OutputLimit is the client output buffer limit. Both are in bytes; 0 means no
 	// limit.
 	MaxBulk, OutputLimit int64
+	// ReplicaOutputLimit is OutputLimit for replicas.
+	ReplicaOutputLimit int64
 	// AnnounceIP and AnnouncePort, if set, are the address that a replica advertises to its master.
 	AnnounceIP   string
 	AnnouncePort int
@@ -91,16 +93,22 @@ var settings = []struct {
 	{"replica-serve-stale-data", func(s *Settings, value string) { s.HidesStale = value == "no" }},
 	{"notify-keyspace-events", func(s *Settings, value string) { s.Notifies = value != "" }},
 	{"appendfsync", func(s *Settings, value string) { s.Syncs = value != "no" }},
-	// The value has the form "normal 0 0 0 slave 268435456 67108864 60 ...": class, hard limit, soft limit, seconds.
 	{"client-output-buffer-limit", func(s *Settings, value string) {
-		fields := strings.Fields(value)
-		if at := slices.Index(fields, "normal"); at >= 0 && at+2 < len(fields) {
-			s.OutputLimit = size(fields[at+1])
-			if soft := size(fields[at+2]); soft > 0 && (s.OutputLimit == 0 || soft < s.OutputLimit) {
-				s.OutputLimit = soft
-			}
-		}
+		s.OutputLimit, s.ReplicaOutputLimit = outputLimit(value, "normal"), outputLimit(value, "slave")
 	}},
+}
+
+// outputLimit returns the lower of a class's limits. The value has the form "normal 0 0 0 slave 268435456 67108864 60 ...": class,
+// hard limit, soft limit, seconds.
+func outputLimit(value, class string) (limit int64) {
+	fields := strings.Fields(value)
+	if at := slices.Index(fields, class); at >= 0 && at+2 < len(fields) {
+		limit = size(fields[at+1])
+		if soft := size(fields[at+2]); soft > 0 && (limit == 0 || soft < limit) {
+			limit = soft
+		}
+	}
+	return limit
 }
 
 // readMemory parses the memory limit and eviction policy from INFO memory.

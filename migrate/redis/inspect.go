@@ -79,7 +79,7 @@ func Ask(ctx context.Context, c *resp.Client) (Facts, error) {
 	}
 	fields := resp.ParseInfo(info.Text())
 	f := ParseFacts(addr, fields)
-	if usec := fields.Int("server_time_usec"); usec > 0 {
+	if usec := fields.Int("server_time_usec"); usec > 0 && rtt < 2*time.Second { // a stalled server may have read its clock at any time
 		f.ClockSkew, f.ClockKnown = time.UnixMicro(usec).Sub(sent.Add(rtt/2)), true
 	}
 	return f, checkUsable(f, fields, ping.Err())

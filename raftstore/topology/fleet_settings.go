@@ -13,7 +13,7 @@ var serverSettings = []Setting{
 	{Name: "auto-aof-rewrite-min-size", Kind: KindBytes, Default: "64mb", Min: mib, Max: tib},
 	{Name: "auto-aof-rewrite-percentage", Kind: KindInt, Default: "100", Max: 10000},
 	{Name: "hz", Kind: KindInt, Default: "10", Min: 1, Max: 500},
-	{Name: "latency-monitor-threshold", Kind: KindInt, Default: "0", Max: 1 << 30},
+	{Name: "latency-monitor-threshold", Kind: KindInt, Default: "250", Max: 1 << 30},
 	{Name: "lazyfree-lazy-eviction", Kind: KindBool, Default: "no"},
 	{Name: "lazyfree-lazy-expire", Kind: KindBool, Default: "no"},
 	{Name: "lazyfree-lazy-user-del", Kind: KindBool, Default: "no"},

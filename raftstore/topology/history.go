@@ -39,16 +39,21 @@ var reworded = strings.NewReplacer(
 )
 
 var (
-	recordedText = regexp.MustCompile(`^(group \d+: server \S+ is )version \S*, run [^ ,]*(?:, zone (.+))?$`) // see ServerUpdate
-	unknownText  = regexp.MustCompile(`^(group \d+: )what (change of master \d+) lost can't be told`)         // see ForkMeasured
+	recordedText = regexp.MustCompile(`^(group \d+: server \S+ is )version \S*, run [^ ,]*(?:, zone (.+?))?(?:, site \S+)?$`) // see ServerUpdate
+	unknownText  = regexp.MustCompile(`^(group \d+: )what (change of master \d+) lost can't be told`)                         // see ForkMeasured
 )
 
 // News returns the history for display, oldest change first. It omits updates of server metadata other than the zone, because a
 // restart already has its own entry.
-func (s *State) News() []Change {
-	changes := make([]Change, 0, len(s.History))
+func (s *State) News() []Change { return display(s.History) }
+
+// Digest is like News, but what a failover has lost is stated once, in the entry for its end.
+func (s *State) Digest() []Change { return display(mergeLosses(s.History)) }
+
+func display(history []Change) []Change {
+	changes := make([]Change, 0, len(history))
 	zones, nothing := map[string]string{}, (&Bound{Nodes: 1}).stored()
-	for _, c := range s.History {
+	for _, c := range history {
 		if m := recordedText.FindStringSubmatch(c.What); m != nil {
 			server, zone := m[1], m[2]
 			if zone == zones[server] {
@@ -71,4 +76,32 @@ func (s *State) News() []Change {
 		changes[i].What = reworded.Replace(changes[i].What)
 	}
 	return changes
+}
+
+// SiteNote records in the history that the leader has lost or regained contact with a site.
+type SiteNote struct {
+	Site        string `json:"site"`
+	Unreachable bool   `json:"unreachable,omitempty"`
+}
+
+func (SiteNote) typeName() string                       { return "site-note" }
+func (SiteNote) since() Format                          { return JournalFormat }
+func (b SiteNote) apply(*State, Command, uint64) *Error { return checkLabel(b.Site) }
+
+func (b SiteNote) describe(*State) string {
+	if b.Unreachable {
+		return "site " + b.Site + " is unreachable"
+	}
+	return "site " + b.Site + " is reachable again"
+}
+
+// NotedUnreachable reports whether the last SiteNote about a site that the history still has says that it is unreachable.
+func (s *State) NotedUnreachable(site string) bool {
+	lost, back := SiteNote{site, true}.describe(s), SiteNote{site, false}.describe(s)
+	for _, c := range slices.Backward(s.History) {
+		if c.What == lost || c.What == back {
+			return c.What == lost
+		}
+	}
+	return false
 }

@@ -56,6 +56,8 @@ const (
 
 // definitions is sorted by name.
 var definitions = []Setting{
+	{Name: "auto-switchover", Since: 8, Kind: KindChoice, Default: "managed", Choices: []string{"managed", "all", "no"},
+		Help: "groups whose unfit master, such as one with a slow or full disk, is replaced by a lossless switchover; requires failover"},
 	{Name: "backend-dial-timeout", Kind: KindDuration, Default: "1s", Min: int64(10 * time.Millisecond), Max: int64(time.Minute),
 		Help: "timeout for connecting to a server"},
 	{Name: "backend-password", Kind: KindText, Secret: true,
@@ -93,7 +95,7 @@ var definitions = []Setting{
 	{Name: "failover", Kind: KindBool, Default: "yes",
 		Help: "enable automatic failover: promote a replica when a majority of the voters considers its master down"},
 	{Name: "failover-interval", Kind: KindDuration, Default: "1m", Min: 0, Max: int64(24 * time.Hour),
-		Help: "minimum time between a group's failover and its next automatic failover"},
+		Help: "minimum time between a group's failover and the next automatic one, if its master may still be running"},
 	{Name: "failover-max-link-down", Kind: KindDuration, Default: "10s", Min: 0, Max: int64(24 * time.Hour),
 		Help: "exclude a replica from automatic failover if its link went down this long before its master did"},
 	{Name: "flush-commands", Kind: KindBool, Default: "yes", Help: "allow FLUSHALL and FLUSHDB"},

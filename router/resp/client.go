@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -92,6 +93,30 @@ func (c *Client) Pipeline(ctx context.Context, cmds ...[]string) ([]Reply, error
 		c.out = AppendCommandStrings(c.out, args...)
 	}
 	return c.exchange(ctx, "pipeline of "+strings.ToUpper(cmds[0][0]), len(cmds))
+}
+
+// Send sends commands without waiting. Collect returns their replies.
+func (c *Client) Send(ctx context.Context, cmds ...[]string) error {
+	c.out = c.out[:0]
+	for _, args := range cmds {
+		c.out = AppendCommandStrings(c.out, args...)
+	}
+	_, err := c.exchange(ctx, "send", 0)
+	return err
+}
+
+// Collect returns the replies to n sent commands. If none has begun to arrive in time, it returns os.ErrDeadlineExceeded, and may be
+// called again.
+func (c *Client) Collect(ctx context.Context, n int, wait time.Duration) ([]Reply, error) {
+	if c.broken == nil && len(c.in) == 0 && c.conn.SetReadDeadline(time.Now().Add(wait)) == nil {
+		first := make([]byte, min(max(512, c.size*5/4), maxReadAhead))
+		m, err := c.conn.Read(first)
+		if c.in = first[:m]; m == 0 && errors.Is(err, os.ErrDeadlineExceeded) {
+			return nil, err
+		}
+	}
+	c.out = c.out[:0]
+	return c.exchange(ctx, "replies", n)
 }
 
 // undoTimeout limits the duration of Undo.
@@ -247,6 +272,9 @@ const smallWrite = 16 << 10
 // write sends requests, and returns a function that waits until they are sent. A large pipeline is written concurrently with
 // reading: otherwise a server that stops reading until its replies are consumed would cause a deadlock.
 func (c *Client) write(requests []byte) (wait func() error) {
+	if len(requests) == 0 {
+		return func() error { return nil }
+	}
 	if len(requests) <= smallWrite {
 		_, err := c.conn.Write(requests)
 		return func() error { return err }
@@ -287,7 +315,7 @@ func (c *Client) read(n int) ([][]byte, error) {
 			return nil, err
 		}
 	}
-	if c.size = size; len(c.in) == 0 {
+	if c.size = cmp.Or(size, c.size); len(c.in) == 0 {
 		c.in = nil // an idle connection must not pin a large buffer
 	}
 	return frames, nil

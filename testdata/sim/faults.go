@@ -61,13 +61,18 @@ var faults = map[string]fault{
 	"wipe":          {true, theNode | itsServers, wipe},
 	"swap":          {true, theNode | itsServers, swapAddresses},
 	"clone":         {true, theNode, clone},
-	"skew": {false, 0, func(v victim) func() {
+	"skew": {false, itsServers, func(v victim) func() {
 		v.skew.Store(int64(pick(v.random, -time.Hour, -5*time.Second, 5*time.Second, time.Hour)))
 		return func() { v.skew.Store(0) }
 	}},
 	"slow-disk": {false, theNode, func(v victim) func() {
 		v.syncDelay.Store(int64(pick(v.random, 100*time.Millisecond, 700*time.Millisecond, 4*time.Second)))
 		return func() { v.syncDelay.Store(0) }
+	}},
+	"full-disk": {false, itsServers, func(v victim) func() {
+		began := time.Now()
+		v.full.Store(true)
+		return func() { v.w.checkRelieved(v.machine, began); v.full.Store(false) }
 	}},
 	"stalled-disk": {false, theNode, func(v victim) func() {
 		v.stalled.Store(true)

@@ -191,6 +191,9 @@ func (w *world) tookOver(s *topology.State) {
 	for _, v := range w.ledger.writes {
 		copies := s.Groups[s.Slots[v.slot].Group].At(s.Sites.Primary)
 		v.durable = false
+		if g := s.Groups[s.Slots[v.slot].Group]; v.epoch > s.Epoch%topology.RecoveryGap && v.runID != recorded(g, g.Master).RunID {
+			v.excused = true // sites.md: the lag includes that of the site's table, which does not know this master
+		}
 		v.excused = v.excused || !slices.ContainsFunc(copies, func(c topology.Server) bool { has, _ := w.servers[c.Addr].has(v); return has })
 	}
 }

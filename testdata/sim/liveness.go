@@ -49,3 +49,23 @@ func (w *world) awaitPromotion(g topology.Group) {
 		})
 	})
 }
+
+// checkRelieved checks that a machine whose disk has been full since a time has no managed master with a healthy replica.
+func (w *world) checkRelieved(m *machine, since time.Time) {
+	calm := since.Add(-2 * time.Minute) // an earlier fault may have left the replica unfit
+	if w.External || time.Since(since) < stallLimit || !m.full.Load() || slices.ContainsFunc(w.originals, func(o *machine) bool {
+		return !o.nodeFaults.calmSince(calm) || o != m && !o.faults.calmSince(calm) || !w.network.calmSince(calm)
+	}) {
+		return
+	}
+	for _, g := range w.state.Groups {
+		members := w.members(g.Local())
+		synced := func(s *server) bool {
+			_, linked := s.Role()
+			return s.m != m && !linked.IsZero() && linked.Before(since)
+		}
+		if w.servers[g.Master].m == m && g.Promotion == nil && m.faults.active == 1 && m.faults.ended.Before(calm) && slices.ContainsFunc(members, synced) {
+			w.violate("sick master", "the master of group %d has had a full disk for %v", g.ID, time.Since(since))
+		}
+	}
+}

@@ -55,8 +55,8 @@ type machine struct {
 	// faults tracks what has affected the machine's servers, and nodeFaults what has affected its node.
 	faults, nodeFaults disturbance
 	skew, syncDelay    atomic.Int64
-	// stalled blocks the node's writes to its disk.
-	stalled atomic.Bool
+	// stalled blocks the node's writes to its disk, and full fails those of the servers.
+	stalled, full atomic.Bool
 }
 
 type nodeProcess struct {
@@ -275,7 +275,7 @@ func (m *machine) startServer(dir string, release func()) (*server, error) {
 	var s *server
 	process, err := model.Start(model.Machine{
 		Exit: func() { go m.w.do(func() { s.kill() }) },
-		Host: m.host, Skew: duration(&m.skew), SyncDelay: duration(&m.syncDelay),
+		Host: m.host, Skew: duration(&m.skew), SyncDelay: duration(&m.syncDelay), DiskFull: m.full.Load,
 		Unknown: func(args []string) { m.w.violate("model", "it lacks the command %.60q", args) },
 	}, filepath.Join(dir, "redis.conf"))
 	if err != nil {

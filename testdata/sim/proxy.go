@@ -201,17 +201,18 @@ func (x *proxy) disconnect(addr string) {
 // inert has the router's methods that do not affect the control plane.
 type inert struct{}
 
-func (inert) Drain(context.Context)                      {}
-func (inert) SetHealth(map[string]router.Health)         {}
-func (inert) SetNodes([]door.Node)                       {}
-func (inert) SetPasswords(router.Passwords)              {}
-func (inert) Affinities(context.Context) affinity.Record { return nil }
-func (inert) ForgetAffinities(context.Context)           {}
-func (inert) Answer([][]byte) []byte                     { return nil }
-func (inert) Commands(context.Context) *command.Catalog  { return nil }
-func (inert) Figures() router.Figures                    { return router.Figures{} }
-func (inert) MemoryBudget() int64                        { return 0 }
-func (inert) Usage(context.Context) router.Usage         { return router.Usage{} }
+func (inert) Drain(context.Context)                           {}
+func (inert) SetHealth(map[string]router.Health)              {}
+func (inert) SetNodes([]door.Node)                            {}
+func (inert) SetPasswords(router.Passwords)                   {}
+func (inert) Affinities(context.Context) affinity.Record      { return nil }
+func (inert) ForgetAffinities(context.Context)                {}
+func (inert) Answer([][]byte) []byte                          { return nil }
+func (inert) Commands(context.Context) *command.Catalog       { return nil }
+func (inert) Figures() router.Figures                         { return router.Figures{} }
+func (inert) ClientLimit() (limit int, files, rejecting bool) { return 0, false, false }
+func (inert) MemoryBudget() int64                             { return 0 }
+func (inert) Usage(context.Context) router.Usage              { return router.Usage{} }
 
 func (inert) Collector() prometheus.Collector {
 	return prometheus.CollectorFunc(func(chan<- prometheus.Metric) {})

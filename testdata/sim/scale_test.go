@@ -51,5 +51,10 @@ func (w *world) killMasters(t *testing.T, count int) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	t.Logf("%d groups failed over in %v", count, time.Since(began))
+	for id, g := range w.current().Groups {
+		if g.Promoted > before.Epoch && w.servers[before.Groups[id].Master].running() {
+			w.violate("failover", "group %d has replaced a healthy master", id)
+		}
+	}
 	w.checkWrites()
 }

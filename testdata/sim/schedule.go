@@ -123,7 +123,7 @@ func Generate(seed uint64) Schedule {
 		l.Durability = 1
 	}
 	faults := []string{"kill-node", "stop-node", "freeze-node", "kill-server", "kill-server", "freeze-server", "freeze", "power-cut", "power-cut",
-		"cut", "cut", "cut", "cut-pair", "slow-disk", "stalled-disk", "skew"}
+		"cut", "cut", "cut", "cut-pair", "slow-disk", "stalled-disk", "full-disk", "skew"}
 	rare := []string{"wipe"}
 	actions := []string{"switchover", "switchover", "migrate", "migrate", "migrate", "transfer", "transfer", "cancel", "remedy", "rotate", "remove"}
 	if !l.External {
@@ -203,7 +203,7 @@ func (g *generator) fault(targets []string) Step {
 		step.Do, step.For, g.rare = g.rare, pick(r, 4000, 15000, 30000), ""
 	case step.Do == "power-cut" && r.IntN(5) == 0:
 		step.Target = "all"
-	case step.Do == "stalled-disk":
+	case step.Do == "stalled-disk", step.Do == "full-disk" && r.IntN(2) == 0:
 		step.For = 40000
 	case strings.HasPrefix(step.Do, "cut"):
 		step.Links = pick(r, "both", "both", "in", "out", "reset", "reset") + " " + pick(r, "all", "all", "peer", "server")

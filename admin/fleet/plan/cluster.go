@@ -35,6 +35,8 @@ type Machine struct {
 	Problem string
 	// Drained machines get no servers and give up their masters.
 	Drained bool
+	// Sick machines have a server that is unfit to be a master, or recently was. They get servers and masters only if no other can.
+	Sick bool
 }
 
 // Group is a managed group, or one to create.
@@ -55,6 +57,8 @@ type Group struct {
 	Remove bool
 	// Unfit is the set of machines whose Redis version cannot read the group's data.
 	Unfit map[int]bool
+	// Older is the set of machines whose Redis version cannot read the data of the group's newest server.
+	Older map[int]bool
 	// Site is the site of the master, or the primary site if the group has yet to be created.
 	Site string
 

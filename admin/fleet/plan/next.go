@@ -95,7 +95,7 @@ func (p *planner) size(g *Group) int {
 	if g.remote {
 		size, essential = g.copies, 0
 	}
-	if g.Remove {
+	if g.Remove && (g.Empty || !g.remote) { // a job may be waiting for a remote copy
 		size = min(size, g.count(staying))
 	}
 	if g.ID == p.restarting && !g.remote {
@@ -119,9 +119,17 @@ func (p *planner) group(g *Group) {
 	})
 	// A former master may be unable to sync until it runs the new version too.
 	unready := g.find(func(s Server) bool { return staying(s) && s.State != Ready && !(s.Outdated && s.State == Behind) })
+	// A newer master would leave the older servers behind, so a temporary replica of their version takes over if there is room for one.
+	heir := p.successor(g, Ready)
+	strands := mustMove && heir != nil && g.Strands(heir) != nil
+	awaited := g.find(func(s Server) bool { return s.State < Ready && staying(s) && g.Older[s.Machine] })
 	switch {
-	case mustMove && p.successor(g, Ready) != nil:
-		p.step(Promote, g, p.successor(g, Ready))
+	case strands && awaited == nil && p.olderPlace(g) != NoMachine:
+		if !p.syncing {
+			p.create(g, p.olderPlace(g), "")
+		}
+	case mustMove && heir != nil && !(strands && awaited != nil):
+		p.step(Promote, g, heir)
 	case lost != nil:
 		p.step(Detach, g, lost)
 	case started != nil && g.Master != "":
@@ -159,11 +167,14 @@ func (p *planner) wait(g *Group, s *Server) {
 
 // successor returns the best promotion candidate among the group's servers in the given state, or nil if there is none.
 func (p *planner) successor(g *Group, state State) (best *Server) {
+	cost := func(s Server) []int {
+		return []int{one(p.Machines[s.Machine].Sick), one(s.Newer), p.masters[s.Machine]}
+	}
 	for i, s := range g.Servers {
 		if s.ID == g.Master || s.State != state || s.Leaving || p.drained(s) {
 			continue
 		}
-		if best == nil || best.Newer && !s.Newer || best.Newer == s.Newer && p.masters[s.Machine] < p.masters[best.Machine] {
+		if best == nil || slices.Compare(cost(s), cost(*best)) < 0 {
 			best = &g.Servers[i]
 		}
 	}

@@ -48,17 +48,39 @@ func (p *planner) place(g *Group) int {
 			hosts[m.Host] += p.room(i)
 		}
 	}
-	best, least := NoMachine, [4]int{}
+	best, least := NoMachine, [5]int{}
 	for i, m := range p.Machines {
 		if p.room(i) <= 0 || !p.accepts(i, g) {
 			continue
 		}
-		cost := [4]int{p.overlap(g, i, ""), p.load(i, 0), -zones[m.Zone], -hosts[m.Host]}
+		cost := [5]int{one(m.Sick), p.overlap(g, i, ""), p.load(i, 0), -zones[m.Zone], -hosts[m.Host]}
 		if best == NoMachine || slices.Compare(cost[:], least[:]) < 0 {
 			best, least = i, cost
 		}
 	}
 	return best
+}
+
+func one(yes bool) int {
+	if yes {
+		return 1
+	}
+	return 0
+}
+
+// olderPlace returns a machine for a replica that is no newer than the group's master, or NoMachine.
+func (p *planner) olderPlace(g *Group) int {
+	older := *g
+	older.Unfit = map[int]bool{}
+	for i := range p.Machines {
+		older.Unfit[i] = g.Unfit[i] || !g.Older[i]
+	}
+	return p.place(&older)
+}
+
+// Strands returns a server that could not replicate from s, not even after a restart, or nil.
+func (g *Group) Strands(s *Server) *Server {
+	return g.find(func(o Server) bool { return s.Newer && o.ID != s.ID && staying(o) && g.Older[o.Machine] })
 }
 
 // makeRoom handles a group that already has a server on every machine with free capacity. It searches breadth-first for a chain of
@@ -116,7 +138,7 @@ func (p *planner) spreadServers() {
 				preference = 1
 			}
 			for m := range p.Machines {
-				if overlap == 0 && (most[0] > 0 || load-loads[m] < most[1]) || p.room(m) <= 0 || !p.accepts(m, g) {
+				if overlap == 0 && (most[0] > 0 || load-loads[m] < most[1]) || p.room(m) <= 0 || !p.accepts(m, g) || p.Machines[m].Sick {
 					continue
 				}
 				if gain := [3]int{overlap - p.overlap(g, m, s.ID), load - loads[m], preference}; slices.Compare(gain[:], most[:]) > 0 {
@@ -140,7 +162,7 @@ func (p *planner) spreadMasters() {
 	for _, g := range p.Groups {
 		master := g.server(g.Master)
 		for _, s := range g.Servers {
-			if master != nil && s.ID != g.Master && !s.Newer && p.Machines[s.Machine].usable() {
+			if master != nil && s.ID != g.Master && !s.Newer && p.Machines[s.Machine].usable() && !p.Machines[s.Machine].Sick {
 				switchovers[master.Machine] = append(switchovers[master.Machine], Step{Action: Promote, Group: g.ID, Machine: s.Machine, Server: s.ID})
 			}
 		}

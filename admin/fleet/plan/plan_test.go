@@ -255,6 +255,46 @@ func TestGroupWithoutConfirmedMasterIsLeftAlone(t *testing.T) {
 	}
 }
 
+func describeAll(t *testing.T, c Cluster) string {
+	t.Helper()
+	steps, err := Simulate(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var lines []string
+	for _, step := range steps {
+		lines = append(lines, strings.TrimPrefix(c.Describe(step), "group 1: "))
+	}
+	return strings.Join(lines, "; ")
+}
+
+func TestDrainPassesOverANewerReplica(t *testing.T) {
+	c := newCluster(1, 1, 1, 1)
+	c.SpreadServers, c.Machines[0].Drained = false, true
+	c.Groups = []Group{{ID: 1, Master: "m", Older: map[int]bool{0: true, 3: true},
+		Servers: []Server{{ID: "m", State: Ready}, {ID: "r", Machine: 1, State: Ready, Newer: true}}}}
+	if got := describeAll(t, c); !strings.HasPrefix(got, "start a server on node n3; attach the replica on node n3; switch over to the replica on node n3") {
+		t.Errorf("got %s", got)
+	}
+	c.Groups[0].Older = nil // the drained node has the new version too
+	if got := describeAll(t, c); got != "switch over to the replica on node n1" {
+		t.Errorf("got %s", got)
+	}
+}
+
+func TestSickMachineIsTheLastChoice(t *testing.T) {
+	c := newCluster(2, 2, 2)
+	c.Machines[0].Sick = true
+	c.scale(2)
+	if got := describeAll(t, c); strings.Contains(got, "n0") {
+		t.Errorf("got %s", got)
+	}
+	c.scale(3)
+	if got := describeAll(t, c); !strings.Contains(got, "start a server on node n0") || strings.Contains(got, "master on node n0") {
+		t.Errorf("got %s", got)
+	}
+}
+
 func TestRefusalNamesTheShortage(t *testing.T) {
 	t.Parallel()
 	c := newCluster(9, 9)

@@ -111,11 +111,13 @@ func (d directory) start(with Launcher, executable string, prepare func() (strin
 	return with.Start(executable, string(d), lock)
 }
 
-// rotateLog keeps one previous log. Redis reopens its log for every line.
-func (d directory) rotateLog() {
-	if info, err := os.Stat(d.path(logFile)); err == nil && info.Size() > maxLogSize {
-		_ = os.Rename(d.path(logFile), d.path(logFile+".1")) // the next call retries
+// rotateLog keeps one previous log, and returns the size of the current one. Redis reopens its log for every line.
+func (d directory) rotateLog() (size int64) {
+	info, err := os.Stat(d.path(logFile))
+	if err != nil || info.Size() > maxLogSize && os.Rename(d.path(logFile), d.path(logFile+".1")) == nil {
+		return 0
 	}
+	return info.Size()
 }
 
 func (d directory) logTail() string {

@@ -24,9 +24,8 @@ func (d directory) process() (pid int, running bool) {
 	}
 	// The pid file is of this boot, because the directory is locked and directory.start removes the previous file. Its process may
 	// have exited, though: an AOF rewrite child can outlive its server and still hold the lock.
-	if pid, _ = strconv.Atoi(d.read(pidFile)); pid > 0 {
-		pid = d.find(pid)
-	}
+	pid, _ = strconv.Atoi(d.read(pidFile))
+	pid = d.find(pid)
 	now := startTime(pid)
 	if pid <= 0 || now == "" {
 		return 0, true

@@ -27,20 +27,35 @@ func startTime(pid int) string {
 // every mount namespace. It fails if the caller may not inspect the process.
 func (d directory) usedBy(pid int) (bool, error) {
 	for link, name := range map[string]string{"cwd": ".", "fd/3": lockFile} {
-		theirs, err := os.Stat(fmt.Sprintf("/proc/%d/%s", pid, link))
-		if os.IsPermission(err) {
-			return false, err
-		}
-		if ours, err := os.Stat(d.path(name)); err == nil && os.SameFile(ours, theirs) {
+		if d.sameFile(pid, link, name) {
 			return true, nil
 		}
+	}
+	if _, err := os.Stat(fmt.Sprintf("/proc/%d/cwd", pid)); os.IsPermission(err) {
+		return false, err
 	}
 	return false, nil
 }
 
+// sameFile reports whether a link in a process's /proc directory leads to one of the directory's files.
+func (d directory) sameFile(pid int, link, name string) bool {
+	theirs, err := os.Stat(fmt.Sprintf("/proc/%d/%s", pid, link))
+	if err != nil {
+		return false
+	}
+	ours, err := os.Stat(d.path(name))
+	return err == nil && os.SameFile(ours, theirs)
+}
+
 // find translates the pid that the server knows itself by into the caller's PID namespace. It returns 0 if there is no such server.
+// inner is 0 if the pid file is missing or empty, as on a full disk. Among the processes that have inherited the lock, only a server that
+// is listening has several threads.
 func (d directory) find(inner int) int {
 	matches := func(pid int) bool {
+		if inner <= 0 {
+			threads, _ := status(pid, "Threads")
+			return threads > 1 && pid != os.Getpid() && d.sameFile(pid, "fd/3", lockFile) && d.sameFile(pid, "cwd", ".")
+		}
 		if own, listed := status(pid, "NSpid"); listed && own != inner || !listed && pid != inner {
 			return false
 		}

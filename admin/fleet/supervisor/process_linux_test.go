@@ -35,6 +35,21 @@ func TestStopWithAnotherBootID(t *testing.T) {
 	f.stop()
 }
 
+// TestStopWithAnEmptyPidFile imitates a server that has started on a full disk.
+func TestStopWithAnEmptyPidFile(t *testing.T) {
+	f := newFixture(t)
+	f.up()
+	want, _ := f.dir.process()
+	f.put(pidFile, "")
+	if err := os.Remove(f.dir.path(processFile)); err != nil {
+		t.Fatal(err)
+	}
+	if pid, _ := f.dir.process(); pid != want {
+		t.Errorf("got process %d, want %d", pid, want)
+	}
+	f.stop()
+}
+
 func TestCopiedDirectoryDoesNotSignalTheOriginal(t *testing.T) {
 	f := newFixture(t)
 	f.up()

@@ -46,6 +46,7 @@ type server struct {
 	failedLoads int
 	// applied has the settings that the process is known to have.
 	applied map[string]string
+	signs   symptoms
 	// tlsStamp identifies the TLS files that the process has loaded. It is empty for an adopted process.
 	tlsStamp string
 	// passwords is the passwordStamp of the topology whose passwords the process has. It is empty for an adopted process.
@@ -57,17 +58,22 @@ func (v *server) check(ctx context.Context) (busy bool) {
 	s, current := v.cfg.State()
 	m, listed := s.Fleet.Server(v.id)
 	pid, running := v.cfg.launcher().Process(string(v.dir))
+	v.signs.readLog(v.dir, v.dir.rotateLog())
 	if v.running && !running {
 		v.exited(m)
 	}
+	defer func() { v.Symptoms = v.signs.reported() }()
 	v.PID, v.running, v.Release = pid, running, Release(v.dir.read(releaseFile))
 	v.Lost = !running && m.Phase != topology.ServerNew && v.dir.lacksData() && (!v.inspects(s) || v.dir.read(confFile) == "")
-	v.dir.rotateLog()
 	if pid > 0 && v.addr == "" {
 		v.addr = v.dir.address()
 	}
 	if listed && m.Active() {
 		v.renewCertificate(ctx, s, m)
+		v.checkFiles(ctx, s, m)
+	}
+	if listed && current && running && m.Node == v.cfg.Node {
+		v.endScript(ctx, s, m)
 	}
 	if listed && current && m.Node == v.cfg.Node && m.Phase != topology.ServerRetired && v.rotatePassword(ctx, s, m) {
 		defer func() { busy = true }()
@@ -122,11 +128,19 @@ func (v *server) exited(m topology.ManagedServer) {
 	if !v.stopping && m.Active() && !stopped(filepath.Dir(string(v.dir))) {
 		status := ""
 		select {
-		case text := <-v.exit:
-			status = " (" + text + ")"
+		case status = <-v.exit:
 		default:
 		}
+		if v.RunID != "" { // a server that cannot start has the error below
+			v.signs.noteCrash(status)
+		}
+		if status != "" {
+			status = " (" + status + ")"
+		}
 		v.fail(fmt.Errorf("it exited%s: %s", status, v.dir.logTail()))
+	}
+	if v.stopping { // an operator may have fixed the cause
+		v.signs.crashes = nil
 	}
 	if v.failedLoads++; v.RunID != "" {
 		v.failedLoads = 0
@@ -177,7 +191,7 @@ func (v *server) inspect(s *topology.State, m topology.ManagedServer, conf strin
 
 func (v *server) start(ctx context.Context, s *topology.State, m topology.ManagedServer) error {
 	v.started, v.backoff = time.Now(), min(max(2*v.backoff, minBackoff), maxBackoff)
-	v.tlsStamp = v.cfg.tlsStamp()
+	v.tlsStamp, v.signs.oomKills = v.cfg.tlsStamp(), oomKills()
 	binary, conf, err := v.prepare(ctx, s, m)
 	if err != nil {
 		return err

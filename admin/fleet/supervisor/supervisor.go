@@ -20,6 +20,7 @@ import (
 
 	"codis/internal/period"
 	"codis/migrate/position"
+	"codis/migrate/probe"
 	"codis/raftstore/topology"
 	"codis/router/secure"
 )
@@ -79,6 +80,9 @@ type Report struct {
 	Problem string `json:"problem,omitempty"`
 	// DiskFull is set if the node's servers cannot persist data or finish a full sync for lack of disk space.
 	DiskFull bool `json:"disk_full,omitempty"`
+	Disk     Disk `json:"disk,omitzero"`
+	// Findings were made when the node started.
+	Findings []Finding `json:"findings,omitempty"`
 	// Servers is keyed by ID. A server is absent until it has been checked.
 	Servers map[string]Status `json:"servers,omitempty"`
 	// Claims describes the local directories of servers that the topology assigns to other nodes, by server ID. The leader may
@@ -88,6 +92,12 @@ type Report struct {
 	Leftovers []string `json:"leftovers,omitempty"`
 	// Occupied lists the addresses of servers that still run in leftover directories.
 	Occupied []string `json:"occupied,omitempty"`
+}
+
+// Disk holds the size and the available space of a file system in bytes. Both are 0 if it does not report them.
+type Disk struct {
+	Size int64 `json:"size"`
+	Free int64 `json:"free"`
 }
 
 // Status is the condition of one server.
@@ -106,6 +116,8 @@ type Status struct {
 	// refused a setting.
 	Revision uint64 `json:"revision,omitempty"`
 	Rejected string `json:"rejected,omitempty"`
+	// Symptoms lacks DiskFull, which is in the Report.
+	Symptoms probe.Reported `json:"symptoms,omitzero"`
 }
 
 // Supervisor runs one node's servers.
@@ -130,8 +142,13 @@ func New(cfg Config) (*Supervisor, error) {
 		return nil, err
 	}
 	cfg.Logger = cfg.Logger.With("component", "supervisor")
+	var findings []Finding
+	if cfg.Capacity > 0 && cfg.launcher() == System {
+		findings = thisHost().check(cfg.Capacity)
+	}
 	return &Supervisor{cfg: cfg, root: root, minFreeDisk: minFreeDisk, report: Report{
-		Node: cfg.Node, Host: cfg.Host, Process: rand.Text(), Capacity: cfg.Capacity, Port: cfg.Port, Memory: machineMemory(), TLS: cfg.TLS, Servers: map[string]Status{},
+		Node: cfg.Node, Host: cfg.Host, Process: rand.Text(), Capacity: cfg.Capacity, Port: cfg.Port, Memory: machineMemory(), TLS: cfg.TLS,
+		Findings: findings, Servers: map[string]Status{},
 	}}, Resume(cfg.Dir)
 }
 
@@ -177,10 +194,17 @@ func (v *Supervisor) Refresh(ctx context.Context) {
 	v.cfg.Changed()
 }
 
-// diskFull reports whether less than minFreeDisk is available. It is false for a file system that does not report its size.
+// diskFull updates the report's Disk, and reports whether less than minFreeDisk is available.
 func (v *Supervisor) diskFull() bool {
 	var disk unix.Statfs_t
-	return unix.Statfs(v.root, &disk) == nil && disk.Blocks > 0 && uint64(disk.Bavail)*uint64(disk.Bsize) < v.minFreeDisk
+	if unix.Statfs(v.root, &disk) != nil {
+		disk = unix.Statfs_t{}
+	}
+	d := Disk{Size: int64(disk.Blocks) * int64(disk.Bsize), Free: int64(disk.Bavail) * int64(disk.Bsize)}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.report.Disk = d
+	return d.Size > 0 && uint64(d.Free) < v.minFreeDisk
 }
 
 func (v *Supervisor) owns(m topology.ManagedServer) bool { return m.Node == v.cfg.Node }

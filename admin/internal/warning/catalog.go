@@ -36,6 +36,7 @@ const (
 	addRule        = "Run the suggested commands; see [Co-location rules](colocation.md)"
 	raiseMemory    = "Raise `maxmemory` on the group's servers, or run `codis rebalance --by memory`"
 	raiseManaged   = "Run `codis server config set maxmemory SIZE` or `codis rebalance --by memory`"
+	orSwitch       = ". An [unfit master](failover.md#sick-masters) can be switched over"
 	moveServer     = "Make room on a node elsewhere, then run `codis scale`"
 )
 
@@ -51,6 +52,7 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "node-behind", Meaning: "A running node has not adopted the current topology", Remedy: "Check its log and disk, or restart it"},
 	{Code: "disk", Meaning: "A node cannot write its Raft log", Remedy: "Free some space or repair the disk"},
 	{Code: "reload-failed", Meaning: "A node's last reload failed, so it still uses its previous passwords", Remedy: "Fix the reported cause, and [reload](configuration.md#reloading) the node again"},
+	{Code: "clients-full", Meaning: "A node rejects clients because of `maxclients` or its limit on open files", Remedy: "Close idle clients with the setting `timeout`, or raise the limit"},
 	{Code: "joining", Meaning: "The queried node is not a member yet", Remedy: "Its log shows what it is waiting for"},
 	{Code: "removed", Meaning: "The queried node was removed from the cluster", Remedy: "Stop it. To rejoin, run `codis node reset --dir DIR --yes` and start it with `--join`"},
 	{Code: "voters-few", Meaning: "With one or two voters, any failure loses the quorum", Remedy: "Run three nodes"},
@@ -91,6 +93,20 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "memory-full", Meaning: "A master rejects writes with `-OOM`", Remedy: raiseMemory, Managed: raiseManaged, Commands: true},
 	{Code: "refused", Meaning: "Clients get `-MISCONF`, `-READONLY`, `-NOREPLICAS` or `-NOPERM`", Commands: true,
 		Remedy: "Fix the reported cause. If a master cannot persist its data, switch over to a replica"},
+}}, {"Sick servers", []Entry{
+	{Code: "disk-failing", Meaning: "A server cannot write to its disk, or less than 16 MB of its node's disk are free", Remedy: "Free some space or repair the disk" + orSwitch, Commands: true},
+	{Code: "disk-slow", Meaning: "A server's disk has delayed it by 10 seconds or more", Remedy: "Check the disk" + orSwitch},
+	{Code: "server-stalls", Meaning: "A server has repeatedly stopped responding without using the CPU", Remedy: "Check its machine for swapping, CPU limits and a slow disk" + orSwitch},
+	{Code: "save-failing", Meaning: "A server's last AOF rewrite or snapshot failed, often in fork", Remedy: "Free memory or disk space, then run BGREWRITEAOF on it" + orSwitch},
+	{Code: "server-crashing", Meaning: "Within 10 minutes, a managed server has crashed 3 times, or an external one has restarted 5 times",
+		Remedy: "Fix the reported cause" + orSwitch},
+	{Code: "clock-skew", Meaning: "The clock of a server or node differs from most others by more than 3 seconds", Remedy: "Synchronize it"},
+	{Code: "server-refusing", Meaning: "A server has reached its own `maxclients` or `maxmemory-clients`", Remedy: "Close other programs' connections, or raise the limit"},
+	{Code: "aof-deleted", Meaning: "Files of a running managed server's AOF were deleted within 10 minutes", Remedy: "Find out what deleted them. The AOF is rewritten automatically"},
+	{Code: "sync-failing", Meaning: "A replica's full syncs keep failing, so further ones are delayed", Commands: true,
+		Remedy: "Raise the master's `client-output-buffer-limit` for replicas if its log names it", Managed: "Raise `replica-output-buffer-limit` with `codis server config set`"},
+	{Code: "step-failing", Meaning: "For a minute, the leader has failed to reconfigure or maintain a running server", Remedy: "Fix the reported error; the step is retried"},
+	{Code: "host-setting", Meaning: "The host of a node with managed servers has a setting that does not suit Redis", Remedy: "Apply the reported fix"},
 }}, {"Groups and failover", []Entry{
 	{Code: "no-replica", Meaning: "A group has a single server", Remedy: "Start a server and run `codis group attach`", Managed: "Run `codis scale --replicas 1`", Commands: true},
 	{Code: "group-empty", Meaning: "A group has no slots", Remedy: "Run `codis rebalance`, or delete the group", Managed: "Run `codis rebalance`", Commands: true},

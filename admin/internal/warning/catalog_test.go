@@ -37,7 +37,7 @@ scripts can match them. This page is generated from the catalog of codes.
 | ~remedy.advice~ | What to do, including any action on a machine |
 | ~remedy.commands~ | Complete admin commands that are safe to run now, in order. They lose no data |
 | ~remedy.alternatives~ | Commands to run only if their ~condition~ holds, which the cluster cannot check. The condition states any data loss |
-| ~machine~ | The unreachable machine that causes the problem. The CLI and the dashboard show all such problems as one |
+| ~machine~ | The unreachable machine that causes the problem, with its ~host~. The CLI and the dashboard show all such problems as one |
 | ~text~ | The cause, evidence and remedy as one sentence. A leader of an older version reports only this, ~level~, ~code~ and ~machine~ |
 
 A replica that is out of sync because of a scale, rolling restart, drain or switchover is reported as a notice.
@@ -75,6 +75,9 @@ func TestCatalogHasEveryCode(t *testing.T) {
 		if Unusable(state) {
 			codes["server-"+state.String()] = "groups.go"
 		}
+	}
+	for code := range troubleAdvice {
+		codes[code] = "troubles.go"
 	}
 	for _, pattern := range []string{"*.go", "../../*.go", "../../fleet/*.go", "../../../migrate/failover/*.go", "../../../migrate/failover/*/*.go"} {
 		files, _ := filepath.Glob(pattern)

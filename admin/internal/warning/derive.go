@@ -71,6 +71,9 @@ func Derive(obs Observation) []Warning {
 		c.add(Problem{Level: LevelNotice, Code: "no-secret", Subject: Cluster(),
 			Cause: "the peer port has no secret, so all nodes must run on this machine", Remedy: Advise("start every node with the same --secret")})
 	}
+	for i, w := range c.list {
+		c.list[i].Host = hostOfMachine(obs.State, w.Machine)
+	}
 	return finish(c.list)
 }
 
@@ -151,7 +154,7 @@ func reportedBy(leader, local []Warning, w Warning) bool {
 }
 
 // heldBack lists the warning codes for a replica that the leader deliberately keeps from replicating.
-var heldBack = []string{"foreign-data", "resync-blocked", "replica-incompatible"}
+var heldBack = []string{"foreign-data", "resync-blocked", "replica-incompatible", "sync-failing"}
 
 // finish drops warnings that merely follow from a replica being held back, and sorts the rest, most severe first.
 func finish(list []Warning) []Warning {
@@ -160,7 +163,7 @@ func finish(list []Warning) []Warning {
 		explained[w.Subject] = explained[w.Subject] || slices.Contains(heldBack, w.Code)
 	}
 	list = slices.DeleteFunc(list, func(w Warning) bool {
-		return explained[w.Subject] && (w.Code == "replica-role" || w.Code == "replica-link")
+		return explained[w.Subject] && (w.Code == "replica-role" || w.Code == "replica-link" || w.Code == "server-syncing")
 	})
 	slices.SortStableFunc(list, func(a, b Warning) int { return b.Level.rank() - a.Level.rank() })
 	return list

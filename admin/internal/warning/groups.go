@@ -44,6 +44,7 @@ func (c *collector) groups() {
 			default:
 				c.replica(g, h)
 			}
+			c.troubles(g, h)
 		}
 		if c.owned[id] > 0 && Unusable(c.Servers[g.Master].State) {
 			mastersDown++

@@ -117,9 +117,9 @@ func machineWarning(all []Warning) Warning {
 		}
 	}
 	slices.Sort(parts)
-	p.Cause = fmt.Sprintf("machine %s is unreachable%s", first.Machine, because(strings.Join(slices.Compact(parts), ", ")))
+	p.Cause = fmt.Sprintf("machine %s is unreachable%s", joinNonEmpty(" at ", first.Machine, first.Host), because(strings.Join(slices.Compact(parts), ", ")))
 	w := p.Warning()
-	w.Machine = first.Machine
+	w.Machine, w.Host = first.Machine, first.Host
 	return w
 }
 
@@ -134,6 +134,18 @@ func (r *Remedy) addAlternative(a Alternative) {
 			r.Alternatives[at].Commands = append(r.Alternatives[at].Commands, c)
 		}
 	}
+}
+
+// hostOfMachine returns the host of a node, which may have been removed. It returns "" for any other name.
+func hostOfMachine(s *topology.State, id string) string {
+	addr := s.Nodes[id].Addr
+	if at := slices.IndexFunc(s.Fleet.Servers, func(m topology.ManagedServer) bool { return m.Node == id }); addr == "" && at >= 0 {
+		addr = s.Fleet.Servers[at].Addr
+	}
+	if host := hostOf(addr); host != id {
+		return host
+	}
+	return ""
 }
 
 func hostOf(addr string) string {

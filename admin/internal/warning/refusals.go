@@ -48,8 +48,8 @@ func (c *collector) refused(e ErrorRate) {
 		p.Cause, p.Remedy = "rejects writes because "+master+" cannot persist to disk", Advise("free disk space and check its log")
 		// Error rates may still include the previous master's errors after a switchover, so the probe must confirm that the current
 		// master is failing.
-		if addr := c.Prospects[g.ID].Candidate; addr != "" && c.Servers[g.Master].CannotPersist && !c.Servers[addr].CannotPersist {
-			p.Remedy = Advise("free disk space and check its log, or switch over, which loses nothing").Run(Cmd("CODIS.GROUP", "PROMOTE", g.ID, addr))
+		if c.Servers[g.Master].CannotPersist {
+			p.Remedy = c.withRelief(p.Remedy, g)
 		}
 	case e.Code == "READONLY":
 		p.Cause, p.Remedy = "rejects writes because "+master+" reports that it is a replica", Advise("see CODIS.GROUPS")

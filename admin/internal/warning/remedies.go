@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"codis/admin/internal/backend"
+	"codis/migrate/failover"
 	"codis/migrate/probe"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
@@ -38,7 +40,7 @@ func (c *collector) masterRemedy(g topology.Group, h probe.Health) Remedy {
 	case readiness.Possible:
 		return Advise("automatic failover starts when a majority of the voters finds it down (%s); no action is needed", readiness.Why)
 	}
-	if addr := c.stillReplicating(g, h); addr != "" {
+	if addr := failover.StillReplicating(g, c.Servers); addr != "" {
 		return Advise("%s still receives data from it, so it is running; check its address and the network", addr)
 	}
 	r := Advise("%s", c.startAdvice(h.Addr))
@@ -101,18 +103,6 @@ func (c *collector) copies(g topology.Group) (list []string) {
 	return list
 }
 
-// stillReplicating returns a replica that has received data from a master since this node found it down.
-func (c *collector) stillReplicating(g topology.Group, master probe.Health) string {
-	for _, srv := range g.Servers {
-		h := c.Servers[srv.Addr]
-		received := h.At.Add(-h.IdleFor - time.Second) // IdleFor is rounded down to seconds
-		if h.State == probe.StateUp && h.LinkUp && h.MasterAddr == g.Master && received.After(master.Since) {
-			return srv.Addr
-		}
-	}
-	return ""
-}
-
 // lastResort returns the live replica with the most keys, preferring one that has not diverged; empty if there is none.
 func (c *collector) lastResort(g topology.Group) (best string) {
 	intact := func(addr string) bool { return c.Servers[addr].Keys > 0 && !diverged(g, addr, c.Servers[addr]) }
@@ -164,8 +154,10 @@ func (c *collector) replicaRemedy(g topology.Group, h probe.Health) Remedy {
 		return Advise("it cannot be promoted until its full sync completes (%s)", backend.SyncProgress(h.Replication))
 	case h.State == probe.StateSyncing, h.State == probe.StateLoading:
 		return Advise("it cannot be promoted until it has loaded all data")
+	case h.State == probe.StateBusy && c.managed(h.Addr) && slices.ContainsFunc(g.Forks, func(f topology.Fork) bool { return f.Addr == h.Addr }):
+		return Advise("a script blocks it; its node ends the script, or restarts the server")
 	case h.State == probe.StateBusy:
-		return Advise("a script blocks it: wait, or run SCRIPT KILL or FUNCTION KILL on it")
+		return Advise("a script blocks it: wait, or run SCRIPT KILL or FUNCTION KILL on it; if the script has written, run SHUTDOWN NOSAVE on it, and start it again")
 	case h.State == probe.StateHung:
 		return Advise("it is running a slow command or is hung: wait, and check its machine")
 	case h.State == probe.StateDenied:

@@ -9,6 +9,7 @@ import (
 
 	"codis/admin/internal/journal"
 	"codis/admin/internal/operation"
+	"codis/migrate/probe"
 )
 
 // NodeReport holds the problems that only a node itself can see. It sends them to the leader with each lease renewal.
@@ -21,8 +22,18 @@ type NodeReport struct {
 	// Kept is the number of kept copies.
 	Kept    int            `json:"kept,omitempty"`
 	Journal journal.Status `json:"journal,omitzero"`
+	// Clients is set while the node rejects clients.
+	Clients *ClientLimit `json:"clients,omitempty"`
+	// Skew is the node's clock minus probe.CommonClock. The leader sets it.
+	Skew time.Duration `json:"-"`
 	// Cloned is raftstore.Status.Cloned.
 	Cloned bool `json:"cloned,omitempty"`
+}
+
+// ClientLimit is the number of clients that a node accepts. Files reports that its limit on open files is the reason.
+type ClientLimit struct {
+	Max   int  `json:"max"`
+	Files bool `json:"files,omitempty"`
 }
 
 // nodeReports warns about what the nodes report.
@@ -45,6 +56,19 @@ func (c *collector) nodeReport(id string, r NodeReport) {
 		c.add(Problem{Level: LevelDegraded, Code: "reload-failed", Subject: Node(id),
 			Cause:    fmt.Sprintf("node %s failed to reload its configuration (%s)", id, r.ReloadError),
 			Evidence: []string{"it keeps its previous passwords, and may fail to restart"}, Remedy: Advise("fix the cause on that node, and reload it again")})
+	}
+	if limit := r.Clients; limit != nil {
+		p := Problem{Level: LevelDegraded, Code: "clients-full", Subject: Node(id), Cause: fmt.Sprintf("node %s rejects clients, because it has reached maxclients (%d)", id, limit.Max),
+			Remedy: Advise("CLIENT LIST on that node shows who is connected; set timeout to close idle connections, or raise maxclients")}
+		if limit.Files {
+			p.Cause = fmt.Sprintf("node %s rejects clients, because it has used up its file descriptors (at most %d clients)", id, limit.Max)
+			p.Remedy = Advise("CLIENT LIST on that node shows who is connected; set timeout to close idle connections, or raise its ulimit -n or LimitNOFILE and restart it")
+		}
+		c.add(p)
+	}
+	if r.Skew.Abs() > probe.MaxSkew {
+		c.add(Problem{Level: LevelDegraded, Code: probe.TroubleClock, Subject: Node(id),
+			Cause: fmt.Sprintf("the clock of node %s (%s) is %s", id, c.State.Nodes[id].Addr, probe.SkewText(r.Skew)), Remedy: Remedy{Advice: troubleAdvice[probe.TroubleClock]}})
 	}
 	if r.Cloned {
 		c.add(Problem{Level: LevelNotice, Code: "node-cloned", Subject: Node(id),

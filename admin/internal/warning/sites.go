@@ -138,6 +138,12 @@ func (c *collector) standby(site string) {
 	}
 }
 
+// UnreachableSites returns the other sites of which nothing responds.
+func UnreachableSites(obs Observation) []string {
+	c := &collector{Observation: obs, outages: outagesOf(obs)}
+	return slices.DeleteFunc(slices.Clone(obs.State.SiteNames()), func(site string) bool { return !c.siteUnreachable(site) })
+}
+
 // siteUnreachable reports whether none of a site's nodes and servers is known to respond, and one is known not to.
 func (c *collector) siteUnreachable(site string) bool {
 	down := false

@@ -46,6 +46,7 @@ type Warning struct {
 	Text  string `json:"text" doc:"The problem and how to fix it"`
 	// Machine lets the CLI and the dashboard show one alert per failed machine.
 	Machine string `json:"machine,omitempty" doc:"Node ID or host of the unreachable machine that causes the warning"`
+	Host    string `json:"host,omitempty" doc:"Host of that machine, if machine is a node ID"`
 
 	Subject  Subject   `json:"subject,omitzero" doc:"What has the problem; absent, like the following fields, if an older leader reports it"`
 	Group    int       `json:"group,omitempty" doc:"The affected group"`

@@ -173,7 +173,7 @@ func (c *cluster) alertsSince(t time.Time) (alerts []string) {
 
 // history returns CODIS.HISTORY, oldest entry first.
 func (c *cluster) history(ctx context.Context) (entries []entry, err error) {
-	reply, err := c.send(ctx, "CODIS.HISTORY", "200")
+	reply, err := c.send(ctx, "CODIS.HISTORY", "200", "DETAILS")
 	for _, row := range slices.Backward(reply.Array) { // epoch at who what
 		entries = append(entries, entry{epoch: row.Array[0].Int, at: time.UnixMilli(row.Array[1].Int), text: row.Array[3].Text()})
 	}

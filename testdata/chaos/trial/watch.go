@@ -174,7 +174,7 @@ func (w *watch) readTopology(ctx context.Context, t *trial, node *member) {
 			o.groups[int(slot)] = groups
 		}
 	}
-	history, err := t.site.send(ctx, node, "CODIS.HISTORY", "200")
+	history, err := t.site.send(ctx, node, "CODIS.HISTORY", "200", "DETAILS")
 	if err != nil {
 		return
 	}

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"codis/migrate/rdb"
 )
@@ -21,6 +22,8 @@ const (
 
 // appendOnly is a server's AOF: a manifest, a base file and an incremental file.
 type appendOnly struct {
+	// delayed is aof_delayed_fsync.
+	delayed int
 	// dir is empty if the AOF is off. file is nil while nothing is appended.
 	dir  string
 	file *os.File
@@ -126,7 +129,9 @@ func (s *Server) fsync() {
 	}
 	size, sequence := a.size, a.sequence
 	a.syncing = true
-	s.after(s.on.SyncDelay(), func() {
+	delay := s.on.SyncDelay()
+	s.after(delay, func() {
+		a.delayed += int(delay / (2 * time.Second)) // Redis postpones a write for that long
 		if a.syncing = false; a.sequence == sequence {
 			a.durable = max(a.durable, size)
 			for k, at := range a.unsynced {

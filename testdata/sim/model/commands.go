@@ -35,7 +35,8 @@ func init() {
 		"acl": {1, whileLoading, (*Server).acl}, "auth": {1, whileLoading, (*Server).auth}, "client": {1, whileLoading, (*Server).client},
 		"config": {1, whileLoading, (*Server).configure}, "info": {0, whileLoading, (*Server).info}, "select": {1, whileLoading, (*Server).selectDB},
 		"time": {0, whileLoading, (*Server).time}, "ping": {0, 0, constant([]byte("+PONG\r\n"))}, "function": {1, 0, function},
-		"module": {1, 0, constant(none)}, "slowlog": {1, whileLoading, constant(none)}, "pubsub": {2, whileLoading, numSub},
+		"module": {1, 0, constant(none)}, "slowlog": {1, whileLoading, constant(none)}, "latency": {1, whileLoading, constant(none)},
+		"pubsub":  {2, whileLoading, numSub},
 		"publish": {2, replicates | whileLoading, (*Server).publish}, "eval": {2, replicates, (*Server).eval},
 
 		"multi": {0, immediate | whileLoading, multi}, "exec": {0, immediate | whileLoading, (*Server).exec}, "discard": {0, immediate | whileLoading, discard},

@@ -29,7 +29,8 @@ func (s *Server) info(_ *client, args []string) []byte {
 	}
 	if section("persistence") {
 		add("loading:%d\r\nrdb_changes_since_last_save:%d\r\nrdb_bgsave_in_progress:0\r\nrdb_saves:0\r\nrdb_last_load_keys_loaded:%d\r\n", bit(s.loading()), s.dirty, s.aof.loaded)
-		add("aof_enabled:%d\r\naof_rewrite_in_progress:%d\r\naof_rewrite_scheduled:0\r\naof_last_write_status:ok\r\n", bit(s.aof.dir != ""), bit(s.aof.rewriting > 0))
+		add("aof_enabled:%d\r\naof_rewrite_in_progress:%d\r\naof_rewrite_scheduled:0\r\naof_last_write_status:%s\r\naof_delayed_fsync:%d\r\n",
+			bit(s.aof.dir != ""), bit(s.aof.rewriting > 0), []string{"ok", "err"}[bit(s.diskFull())], s.aof.delayed)
 		if s.aof.dir != "" {
 			add("aof_current_size:%d\r\naof_base_size:%d\r\n", s.aof.baseSize+s.aof.size, s.aof.baseSize)
 		}

@@ -34,6 +34,8 @@ type Machine struct {
 	Host *network.Host
 	// Skew returns the offset of the wall clock, and SyncDelay how long an fsync takes.
 	Skew, SyncDelay func() time.Duration
+	// DiskFull makes a master reject writes. It may be nil.
+	DiskFull func() bool
 	// Unknown receives each command that the model lacks.
 	Unknown func(args []string)
 	// Exit is called on SHUTDOWN, and must kill the server later.
@@ -158,6 +160,8 @@ func (s *Server) Role() (master bool, linked time.Time) {
 }
 
 func (s *Server) now() time.Time { return time.Now().Add(s.on.Skew()) }
+
+func (s *Server) diskFull() bool { return s.on.DiskFull != nil && s.on.DiskFull() }
 
 func (s *Server) loading() bool { return time.Since(s.started) < loadTime }
 
@@ -317,6 +321,8 @@ func (s *Server) admit(c *client, name string, args []string) (command, []byte) 
 		return cmd, errorf("NOPERM this user has no permissions to run the '%s' command", name)
 	case cmd.flags&write != 0 && s.master != "":
 		return cmd, errorf("READONLY You can't write against a read only replica.")
+	case (cmd.flags&write != 0 || name == "ping") && s.diskFull():
+		return cmd, errorf("MISCONF Errors writing to the AOF file: No space left on device")
 	case cmd.flags&whileLoading == 0 && s.loading():
 		return cmd, errorf("LOADING Redis is loading the dataset in memory")
 	}

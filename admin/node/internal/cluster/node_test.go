@@ -28,38 +28,37 @@ func TestTopologySurvivesRestarts(t *testing.T) {
 	// Restore the short lease: the last node to stop cannot release its lease and waits for it to expire.
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "lease", topology.Settings{}.Duration("lease").String())
 	nodetest.Do(t, c.Addr(0), "SET", "greeting", "hello")
-	for round, order := range [][]int{{0, 1, 2}, {2, 0, 1}} {
-		nodetest.ChangeSetting(t, c.Addr(round), fmt.Sprintf("%dmb", 20+round))
-		nodetest.WaitFor(t, "equal topologies", func() error { return nodetest.SameTopology(t, c.Addrs()) })
-		last := make([]*topology.State, len(c.Nodes))
-		for _, i := range order {
-			store := c.Nodes[i].Store()
-			c.Stop(i)
-			last[i] = store.State()
-			c.Configs[i].Join = nil // members restart without --join
+	order := []int{2, 0, 1} // the simulator tries other orders
+	nodetest.ChangeSetting(t, c.Addr(1), "21mb")
+	nodetest.WaitFor(t, "equal topologies", func() error { return nodetest.SameTopology(t, c.Addrs()) })
+	last := make([]*topology.State, len(c.Nodes))
+	for _, i := range order {
+		store := c.Nodes[i].Store()
+		c.Stop(i)
+		last[i] = store.State()
+		c.Configs[i].Join = nil // members restart without --join
+	}
+	for n, i := range order {
+		c.Launch(i)
+		// Each node restores its last topology before it finds the others. Without a quorum it has no lease, and must not serve
+		// data.
+		now := c.Nodes[i].Store().State()
+		if now.Epoch < last[i].Epoch || n == 0 && !reflect.DeepEqual(now, last[i]) {
+			t.Errorf("restarted in order %v: node %d has the table %+v, its last one was %+v", order, i+1, now, last[i])
 		}
-		for n, i := range order {
-			c.Launch(i)
-			// Each node restores its last topology before it finds the others. Without a quorum it has no lease, and must not serve
-			// data.
-			now := c.Nodes[i].Store().State()
-			if now.Epoch < last[i].Epoch || n == 0 && !reflect.DeepEqual(now, last[i]) {
-				t.Errorf("restarted in order %v: node %d has the table %+v, its last one was %+v", order, i+1, now, last[i])
-			}
-			if n == 0 {
-				nodetest.WantError(t, c.Addr(i), "CLUSTERDOWN", "GET", "greeting")
-				nodetest.WaitFor(t, "the node to name the unreachable voters", func() error {
-					if ok, reason := c.Nodes[i].Ready(); ok || !nodetest.ContainsAll(reason, []string{"2 of the 3 voters", "n" + fmt.Sprint(order[1]+1) + " is unreachable"}) {
-						return fmt.Errorf("ready %v: %s", ok, reason)
-					}
-					return nil
-				})
-			}
+		if n == 0 {
+			nodetest.WantError(t, c.Addr(i), "CLUSTERDOWN", "GET", "greeting")
+			nodetest.WaitFor(t, "the node to name the unreachable voters", func() error {
+				if ok, reason := c.Nodes[i].Ready(); ok || !nodetest.ContainsAll(reason, []string{"2 of the 3 voters", "n" + fmt.Sprint(order[1]+1) + " is unreachable"}) {
+					return fmt.Errorf("ready %v: %s", ok, reason)
+				}
+				return nil
+			})
 		}
-		for _, i := range order {
-			c.WaitReady(i)
-			nodetest.WantGet(t, c.Addr(i), "greeting", "hello")
-		}
+	}
+	for _, i := range order {
+		c.WaitReady(i)
+		nodetest.WantGet(t, c.Addr(i), "greeting", "hello")
 	}
 	nodetest.ChangeSetting(t, c.Addr(0), "30mb")
 }

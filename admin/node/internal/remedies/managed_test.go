@@ -13,8 +13,10 @@ import (
 
 	"codis/admin"
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp"
 	"codis/router/resp/resptest"
 	"codis/router/secure/securetest"
+	"codis/testdata/lab/ledger"
 )
 
 // managed scales a site, fills it through n1, and waits until the replicas have the keys.
@@ -235,4 +237,25 @@ func TestPlannedWorkKeepsHealth(t *testing.T) {
 	nodetest.WaitFor(t, "the switchover", func() error { _, err := s.Exec(promote); return err }) // a switchover may be aborted on a busy machine
 	s.Settled()
 	o.verify("replica-link")
+}
+
+// writesOverflowEachSync slows down snapshots, and writes faster than a small output buffer can hold meanwhile.
+func writesOverflowEachSync(t *testing.T) *operator {
+	s := nodetest.NewSite(t, 1, 1)
+	o := managed(s, 1, 0)
+	s.Run("server config set repl-backlog-size 1mb")
+	s.Run("server config set replica-output-buffer-limit 1mb")
+	master := nodetest.Attached(s.Settled().Machines...)[0].Addr
+	s.Direct(master, "CONFIG", "SET", "rdb-key-save-delay", "5000")
+	value := strings.Repeat("x", 100_000)
+	nodetest.StartLoad(t, ledger.Load{Clients: 1, Interval: 20 * time.Millisecond, Command: func(int, int) []string { return []string{"SET", "big", value} }}, o.addr)
+	o.admin("CODIS.SCALE REPLICAS 1")
+	syncs := func() int64 { return resp.ParseInfo(s.Direct(master, "INFO", "stats").Text()).Int("sync_full") }
+	o.await("sync-failing", func(found []admin.Warning) bool { return len(found) > 0 })
+	before := syncs()
+	time.Sleep(5 * time.Second) // long enough for several more attempts
+	if after := syncs(); after > before+1 {
+		t.Errorf("%d more full synchronizations have begun", after-before)
+	}
+	return o
 }

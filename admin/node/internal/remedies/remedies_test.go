@@ -42,6 +42,8 @@ var remedyCases = []remedyCase{
 	{"resync-blocked", "accept losing", noRoomForTheLosingCopy},
 	{"replica-incompatible", "is installed", oneMachineUpgraded},
 	{"refused", "", masterCannotPersist},
+	{"disk-failing", "", masterCannotPersist},
+	{"sync-failing", "to spare", writesOverflowEachSync},
 	{"replica-diverged", "same version", managedReplicaDiverged},
 	{"memory-high", "other groups have room", masterNearlyFull},
 	{"memory-full", "of memory for each server", managedMasterFull},

@@ -64,21 +64,22 @@ func oneMachineUpgraded(t *testing.T) *operator {
 	s := nodetest.NewSite(t, 2, 2, 0)
 	o := managed(s, 2, 1)
 	o.addr = s.Nodes["n3"].Addr
-	reboot := func(id string) {
-		s.Run("node drain " + id)
+	reboot := func(id, flags string) {
+		s.Run("node drain " + id + flags)
 		s.PowerOff(id)
 		s.Nodes[id].Start(t)
 		s.Nodes[id].WaitReady(t)
 	}
 	s.Nodes["n1"].SetFlag("--redis-server", newer)
-	reboot("n1")
+	reboot("n1", "")
 	f := s.Await("the drain to end", func(f admin.Fleet) bool { return f.Settled && nodetest.MachineOf(f, "n1").Drain == "" })
 	for _, v := range nodetest.MachineOf(f, "n1").Servers {
 		if v.Role != "replica" {
 			t.Fatalf("%s was promoted over an older replica", v.Addr)
 		}
 	}
-	reboot("n2")
+	s.Refuses("node drain n2", "the Redis version of node n2 cannot load")
+	reboot("n2", " --force")
 	o.await("replica-incompatible", func(found []admin.Warning) bool { return len(found) == 2 })
 	f = s.Await("the drain to end", func(f admin.Fleet) bool {
 		return nodetest.MachineOf(f, "n2").Up && nodetest.MachineOf(f, "n2").Drain == ""

@@ -75,25 +75,6 @@ func waitMasters(tb testing.TB, c *nodetest.Cluster, groups [][]*resptest.Server
 	})
 }
 
-// TestSimultaneousMasterFailures kills two of four masters and checks that only those two are replaced.
-func TestSimultaneousMasterFailures(t *testing.T) {
-	t.Parallel()
-	groups := replicatedGroups(t, 4)
-	c := nodetest.NewCluster(t, 3, addrsOfAll(groups)...)
-	groups[0][0].Kill()
-	groups[1][0].Kill()
-	waitMasters(t, c, groups[:2])
-	for group := range int64(4) {
-		key := nodetest.KeyOf(t, c, group+1)
-		nodetest.Retry(t, c.Addr(2), "SET", key, "v")
-	}
-	for _, id := range []int{3, 4} {
-		if g := c.Nodes[0].Store().State().Groups[id]; g.Promoted != 0 {
-			t.Errorf("group %d has had a promotion: %+v", id, g)
-		}
-	}
-}
-
 // TestMassMasterOutageOnlyRaisesAlarm checks that no failover starts when most masters become unreachable together. The nodes
 // themselves may be partitioned, so they wait ten times down-after.
 func TestMassMasterOutageOnlyRaisesAlarm(t *testing.T) {

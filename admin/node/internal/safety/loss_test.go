@@ -52,7 +52,7 @@ func TestLossIsCounted(t *testing.T) {
 		t.Errorf("loss %s, want %d writes", g.Losses[0], lost)
 	}
 	want := fmt.Sprintf("bytes of writes: %d writes, keys \"lost0\" \"lost1\" \"lost2\"", lost)
-	nodetest.WaitText(t, c.Addr(2), "CODIS.HISTORY", want)
+	nodetest.WaitText(t, c.Addr(2), "CODIS.HISTORY DETAILS", want)
 	row := nodetest.Do(t, c.Addr(2), "CODIS.GROUPS").Array[0].Array
 	if at := slices.IndexFunc(row, func(r resp.Reply) bool { return r.Text() == "lost" }); at < 0 || !strings.Contains(row[at+1].Text(), fmt.Sprintf("%d writes, keys \"lost0\"", lost)) || !strings.Contains(row[at+1].Text(), "\"lost9\"") {
 		t.Errorf("CODIS.GROUPS: %v", row)

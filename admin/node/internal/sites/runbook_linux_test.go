@@ -56,7 +56,9 @@ func TestRunbook(t *testing.T) {
 	load.WantNoFailures()
 	nodetest.Must(t, syscall.Kill(int(*master[0].PID), syscall.SIGKILL))
 	nodetest.WaitText(t, east[0], "CODIS.HISTORY", "failover from "+master[0].Addr, "is done")
+	nodetest.WaitText(t, east[0], "CODIS.HISTORY", "site west is unreachable")
 	heal()
+	nodetest.WaitText(t, east[0], "CODIS.HISTORY", "site west is reachable again")
 	w.wantLayout("east", "west")
 	load.AwaitWrites(20)
 	load.TakeFailures() // requests to the dead master have failed

@@ -21,7 +21,7 @@ export const overview = {
   title: "Overview",
   needs: ["overview", "groups"],
   render: () => page({ title: "Overview" },
-    withData(["overview"], (o) => [warnings(o), figures(o), errors(o.totals?.errors ?? []), recent(o.recent ?? []), charts(), facts(o)])),
+    withData(["overview"], (o) => [warnings(o), figures(o), headroom(o.headroom ?? {}), errors(o.totals?.errors ?? []), recent(o.recent ?? []), charts(), facts(o)])),
 };
 
 function warnings(o) {
@@ -39,6 +39,16 @@ function warnings(o) {
     problems(urgent),
     notices.length > 0 && h("details", { class: "more" },
       h("summary", {}, plural(notices.length, "notice")), problems(notices)));
+}
+
+// headroom shows the group and the node with the least room, and when they will be full.
+function headroom({ memory, disk }) {
+  const line = (name, r, before) => r && h("li", { key: name },
+    `${name}: ${bytes(Math.max(0, r.size_bytes - r.used_bytes))} of ${bytes(r.size_bytes)} free`,
+    r.full_in_seconds != null && [`. At this rate, it is full at ${when(Date.now() + 1000 * r.full_in_seconds)}. `,
+      r.command ? [before, h("code", {}, r.command.join(" "))] : "Add a group, and rebalance."]);
+  return (memory || disk) && card({ title: "Least headroom", id: "headroom" }, h("ul", { class: "lines" },
+    line(`Memory of group ${memory?.group}`, memory, "Run "), line(`Disk of node ${disk?.node}`, disk, "Add a node, and run ")));
 }
 
 // errors lists what clients are refused, by code and by who refuses it.

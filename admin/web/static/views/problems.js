@@ -8,7 +8,7 @@ import { callout } from "../ui.js";
 /**
  * @typedef {{condition: string, commands: string[][]}} Alternative
  * @typedef {{advice: string, commands?: string[][], alternatives?: Alternative[]}} Remedy
- * @typedef {{level: string, code: string, text: string, machine?: string, subject?: {kind: string, id: string}, group?: number,
+ * @typedef {{level: string, code: string, text: string, machine?: string, host?: string, subject?: {kind: string, id: string}, group?: number,
  *   cause?: string, evidence?: string[], remedy?: Remedy}} Warning An older leader sends only the first four fields.
  */
 
@@ -66,13 +66,13 @@ function link({ code, group, subject }) {
 
 /** @param {Warning[]} warnings */
 function machineAlert(warnings) {
-  const [{ machine, level }] = warnings;
+  const [{ machine, host, level }] = warnings;
   const servers = warnings.filter((w) => w.code === "server-down").length;
   const urgent = warnings.filter((w) => w.level !== "degraded" || w.code === "node-awaited");
   const others = warnings.filter((w) => !urgent.includes(w));
   const lines = (/** @type {Warning} */ w) => [h("p", { class: "strong" }, w.cause ?? w.text), details(w)];
   return h("div", { key: `machine ${machine}` }, callout(levels[level] ?? "warning",
-    h("p", { class: "strong" }, `Machine ${machine} is unreachable`, servers > 0 && `, with ${plural(servers, "Redis server")}`),
+    h("p", { class: "strong" }, `Machine ${machine}${host ? ` at ${host}` : ""} is unreachable`, servers > 0 && `, with ${plural(servers, "Redis server")}`),
     urgent.map(lines),
     h("p", {}, "Check that the machine, its processes and its network are up. ", h("a", { href: "#/machines" }, "Go to Machines")),
     others.length > 0 && h("details", { class: "more" }, h("summary", {}, "Details, and how to replace it"), others.map(lines))));
