@@ -30,7 +30,7 @@ func TestCapabilities(t *testing.T) {
 		"--client-output-buffer-limit", "normal", "8mb", "4mb", "10", "--notify-keyspace-events", "KEA")
 	c := mustQuery(t, target(s))
 	want := Settings{Known: true, Databases: 20, MaxMemory: 30 << 20, Policy: "allkeys-lru", Durable: DurableYes, MinReplicas: 1, Backlog: 2 << 20,
-		MaxBulk: 100 << 20, OutputLimit: 4 << 20, HidesStale: true, Notifies: true, Syncs: true}
+		MaxBulk: 100 << 20, OutputLimit: 4 << 20, ReplicaOutputLimit: 64 << 20, HidesStale: true, Notifies: true, Syncs: true}
 	if c.Settings != want || !c.Evicts() {
 		t.Errorf("got %+v\nwant %+v", c.Settings, want)
 	}

@@ -110,7 +110,13 @@ func (c *Client) Send(ctx context.Context, cmds ...[]string) error {
 func (c *Client) Collect(ctx context.Context, n int, wait time.Duration) ([]Reply, error) {
 	if c.broken == nil && len(c.in) == 0 && c.conn.SetReadDeadline(time.Now().Add(wait)) == nil {
 		first := make([]byte, min(max(512, c.size*5/4), maxReadAhead))
+		stop := context.AfterFunc(ctx, func() {
+			if errors.Is(ctx.Err(), context.Canceled) {
+				c.conn.Close()
+			}
+		})
 		m, err := c.conn.Read(first)
+		stop()
 		if c.in = first[:m]; m == 0 && errors.Is(err, os.ErrDeadlineExceeded) {
 			return nil, err
 		}

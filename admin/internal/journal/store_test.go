@@ -43,7 +43,8 @@ func must(tb testing.TB, err error) {
 func newRig(t *testing.T, args ...string) *rig {
 	resptest.Needs(t, 7, 0)
 	r := &rig{t: t, state: topology.NewState()}
-	r.server = resptest.StartRedis(t, append([]string{"--appendonly", "yes", "--aof-timestamp-enabled", "yes", "--hz", "100"}, args...)...)
+	// With everysec, Redis postpones writes while an fsync is running, and a kill would lose them.
+	r.server = resptest.StartRedis(t, append([]string{"--appendonly", "yes", "--appendfsync", "no", "--aof-timestamp-enabled", "yes", "--hz", "100"}, args...)...)
 	r.m = topology.ManagedServer{ID: "s1", Node: "n1", Addr: r.server.Addr, Group: 1, Phase: topology.ServerMember}
 	r.state.Format, r.state.ClusterID, r.state.Fleet.Servers = topology.StateFormat, "c", []topology.ManagedServer{r.m}
 	r.state.Groups[1], r.state.Slots[7].Group = topology.Group{ID: 1, Master: r.m.Addr}, 1

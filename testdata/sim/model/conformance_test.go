@@ -197,8 +197,12 @@ func run(t *testing.T, script string, all *servers) (transcript []string) {
 		case "await":
 			until(line, func() bool { reply, _ := do(args[1], "INFO"); return strings.Contains(reply.Text(), args[2]) })
 		case "show":
-			reply, _ := do(args[1], "INFO")
-			info := resp.ParseInfo(reply.Text())
+			var info map[string]string
+			until(line, func() bool { // a replica that its master refuses shows a sync at each attempt
+				reply, _ := do(args[1], "INFO")
+				info = resp.ParseInfo(reply.Text())
+				return info["master_sync_in_progress"] != "1"
+			})
 			for _, field := range shown {
 				result += " " + field + ":" + info[field]
 			}

@@ -62,7 +62,7 @@ func TestPageManagesMachines(t *testing.T) {
 
 	s.PowerOff("n3")
 	p.visit("overview")
-	p.wait("one alert", `document.querySelectorAll(".health > div > .callout").length === 1 && document.body.innerText.includes("Machine n3 is unreachable, with 2 Redis servers")`)
+	p.wait("one alert", `document.querySelectorAll(".health > div > .callout").length === 1 && document.body.innerText.includes("Machine n3 at 127.0.0.1 is unreachable, with 2 Redis servers")`)
 	p.click("Details, and how to replace it")
 	p.review("outage")
 	p.wait("one remedy", `document.querySelectorAll(".health > div .command").length === 1`)
