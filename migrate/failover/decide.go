@@ -47,7 +47,7 @@ func (d *decision) phase(j probe.Judgment) phase {
 		return phaseAbandoned
 	case hasRestarted(d.master, d.recorded):
 		return phaseRestarted
-	case j.Down:
+	case j.Down && !d.onlyStalled():
 		return phaseDown
 	}
 	return phaseServing

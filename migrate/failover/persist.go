@@ -3,12 +3,14 @@ package failover
 import (
 	"context"
 	"fmt"
+	"os"
 	"strings"
 	"time"
 
 	"codis/migrate/probe"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
+	"codis/router/resp"
 )
 
 // rewrite is the outcome of this leader's last CONFIG REWRITE at a server.
@@ -33,7 +35,7 @@ func (d *decision) unpersisted() {
 		case last.err != nil && last.runID == h.RunID:
 			d.raise(Alarm{Code: "role-not-persisted", Server: server.Addr, Notice: d.g.Promoted == 0,
 				Text:   fmt.Sprintf("the role of %s cannot be persisted (CONFIG REWRITE: %v), so %s", server.Addr, last.err, risk),
-				Advice: "allow CONFIG REWRITE, and make the config file and its directory writable for the server"})
+				Advice: "check that the disk has space, that CONFIG REWRITE is allowed, and that the server may write the config file and its directory"})
 		}
 	}
 	if fileless != nil {
@@ -66,14 +68,14 @@ func (r *reconciler) persistRoles(ctx context.Context, a action) {
 
 // rewriteConfig returns the server's refusal, or an error if the outcome is unknown.
 func (r *reconciler) rewriteConfig(ctx context.Context, a action, server topology.Server) (refusal, err error) {
-	ctx, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
+	step, cancel := context.WithTimeout(ctx, r.c.cfg.StepTimeout)
 	defer cancel()
-	s, c, err := r.open(ctx, a)
+	s, c, err := r.open(step, a)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	if runID, err := redis.AskRunID(ctx, c); err != nil || runID != server.RunID {
+	if runID, err := redis.AskRunID(step, c); err != nil || runID != server.RunID {
 		return nil, fmt.Errorf("server %s is not the recorded process", a.addr)
 	}
 	g, cmds := s.Groups[r.group], [][]string{{"CONFIG", "REWRITE"}}
@@ -81,7 +83,7 @@ func (r *reconciler) rewriteConfig(ctx context.Context, a action, server topolog
 		// Keep the guard password out of the file, or a restarted master would accept its replicas.
 		cmds = [][]string{{"ACL", "SETUSER", guardUser, "resetpass"}, cmds[0], {"ACL", "SETUSER", guardUser, hashOf(gd.password)}}
 	}
-	replies, err := c.Pipeline(ctx, append(cmds, commandStats)...)
+	replies, err := r.awaitDisk(ctx, c, append(cmds, commandStats)...)
 	if err != nil {
 		return nil, err
 	}
@@ -89,4 +91,22 @@ func (r *reconciler) rewriteConfig(ctx context.Context, a action, server topolog
 		r.countSaves(g, replies[len(cmds)])
 	}
 	return replies[len(cmds)/2].Err(), nil
+}
+
+// awaitDisk is Pipeline for commands that call fsync. To give up and repeat them would keep a server with a slow disk blocked, so it waits
+// for up to twice busy-after, as long as the server's host accepts connections.
+func (r *reconciler) awaitDisk(ctx context.Context, c *resp.Client, cmds ...[]string) ([]resp.Reply, error) {
+	if err := c.Send(ctx, cmds...); err != nil {
+		return nil, err
+	}
+	for end := time.Now().Add(2 * r.c.store.State().Settings.Duration("busy-after")); ; {
+		replies, err := c.Collect(ctx, len(cmds), r.c.cfg.StepTimeout)
+		if err != os.ErrDeadlineExceeded { // unwrapped, so the connection is usable
+			return replies, err
+		}
+		if h := r.c.cfg.Watcher.Snapshot()[c.Addr()]; h.Failures > 0 && h.Contact != probe.ContactAccepted || time.Now().After(end) {
+			c.Close()
+			return nil, err
+		}
+	}
 }

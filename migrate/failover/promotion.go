@@ -52,7 +52,11 @@ func (r *reconciler) promotion(ctx context.Context, _ action) error {
 	limit, cancel := context.WithTimeout(ctx, barrierLimit(s)+patience+3*r.c.cfg.StepTimeout)
 	defer cancel()
 	result := Result{}
-	done, err := t.change(limit, patience)
+	var done topology.PromotionDone
+	err := t.change(limit, patience)
+	if err == nil {
+		done, err = t.outcome(ctx)
+	}
 	if err == nil {
 		result = Result{Pause: time.Since(t.began), Note: done.Note, LostBytes: t.lost(done.Fork)}
 		done.PauseMS = result.Pause.Milliseconds()
@@ -136,11 +140,10 @@ func (t *promoting) resume() {
 
 func (t *promoting) target(addr string) redis.Target { return redis.TargetFor(t.s, t.g.ID, addr) }
 
-// change makes the candidate the master, and returns the command that completes the promotion.
-func (t *promoting) change(ctx context.Context, patience time.Duration) (topology.PromotionDone, error) {
-	none := topology.PromotionDone{}
+// change makes the candidate the master.
+func (t *promoting) change(ctx context.Context, patience time.Duration) error {
 	if err := t.barrier(ctx); err != nil {
-		return none, err
+		return err
 	}
 	t.awaitOldMaster(ctx, patience)
 	t.durations.done("barrier")
@@ -149,34 +152,33 @@ func (t *promoting) change(ctx context.Context, patience time.Duration) (topolog
 	if t.candidate == nil {
 		var err error
 		if t.candidate, err = redis.Dial(ctx, t.target(t.To)); err != nil {
-			return none, err
+			return err
 		}
 	}
 	if err := t.disconnectCandidate(ctx); err != nil {
-		return none, err
+		return err
 	}
 	if err := t.disconnectOthers(ctx); err != nil {
-		return none, err
+		return err
 	}
 	t.durations.done("close connections")
 	if done, err := t.isDone(ctx); err != nil {
-		return none, err
+		return err
 	} else if !done {
 		if err := t.check(ctx); err != nil {
-			return none, err
+			return err
 		}
 		t.durations.done("offsets")
 		if err := t.promote(ctx); err != nil {
 			// The candidate may have applied the role change despite the error. Abort only if it has not.
 			if t.candidate.Close(); errors.Is(err, errFenced) || errors.Is(err, errUnsent) || !t.hasApplied(ctx) {
-				return none, fmt.Errorf("promote: %w", err)
+				return fmt.Errorf("promote: %w", err)
 			}
 		}
 	}
 	t.applied = true
 	t.durations.done("promote")
-	defer t.durations.done("persist its role")
-	return t.outcome(ctx)
+	return nil
 }
 
 // barrier waits until all nodes have drained. For a switchover it also dials both servers in the meantime, which shortens the
@@ -319,17 +321,19 @@ func (t *promoting) origin(now redis.Facts) *topology.Origin {
 // the old file, it would replicate from the old master and discard its writes. A server that has no config file or forbids CONFIG
 // is promoted anyway; see decision.unpersisted.
 func (t *promoting) persistRole(ctx context.Context) error {
-	_, err := t.candidate.Do(ctx, "CONFIG", "REWRITE")
-	if se := (*resp.ServerError)(nil); errors.As(err, &se) {
-		t.run.c.log.Warn("cannot persist the master's role", "group", t.g.ID, "server", t.To, "reason", err)
-		return nil
+	replies, err := t.run.awaitDisk(ctx, t.candidate, []string{"CONFIG", "REWRITE"})
+	if err == nil && replies[0].Err() != nil {
+		t.run.c.log.Warn("cannot persist the master's role", "group", t.g.ID, "server", t.To, "reason", replies[0].Err())
 	}
 	return err
 }
 
 // outcome inspects the promoted candidate, and returns the command that completes the promotion.
 func (t *promoting) outcome(ctx context.Context) (topology.PromotionDone, error) {
+	defer t.durations.done("persist its role")
 	err := t.persistRole(ctx)
+	ctx, cancel := context.WithTimeout(ctx, 2*t.run.c.cfg.StepTimeout)
+	defer cancel()
 	var f redis.Facts
 	if err == nil {
 		f, err = redis.Ask(ctx, t.candidate)

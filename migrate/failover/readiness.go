@@ -54,10 +54,14 @@ func mayBeRunning(g topology.Group, seen map[string]probe.Health) bool {
 
 // StillReplicating returns a replica that has received data from its master since this node found that down, or "".
 func StillReplicating(g topology.Group, seen map[string]probe.Health) string {
+	return fedSince(g, seen, seen[g.Master].Since)
+}
+
+func fedSince(g topology.Group, seen map[string]probe.Health, since time.Time) string {
 	for _, server := range g.Servers {
 		h := seen[server.Addr]
 		received := h.At.Add(-h.IdleFor - time.Second) // IdleFor is rounded down to seconds
-		if h.State == probe.StateUp && h.LinkUp && h.MasterAddr == g.Master && received.After(seen[g.Master].Since) {
+		if h.State == probe.StateUp && h.LinkUp && h.MasterAddr == g.Master && received.After(since) {
 			return server.Addr
 		}
 	}

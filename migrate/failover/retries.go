@@ -67,10 +67,25 @@ type syncSeries struct {
 	counted int64
 	// attempts is the number so far, and paused the number at the last pause.
 	attempts, paused int
-	// limit is the master's output buffer limit at that time. Changing it ends the pause.
-	limit         int64
+	// given describes the time of that pause. A change that may have removed the cause ends the pause.
+	given         syncConditions
 	until, linked time.Time
 	pause         time.Duration
+}
+
+type syncConditions struct {
+	limit                     int64  // the master's output buffer limit
+	runID                     string // the replica's
+	masterUnfit, replicaUnfit bool
+}
+
+func conditionsOf(master, replica probe.Health) syncConditions {
+	return syncConditions{master.ReplicaOutputLimit, replica.RunID, master.Unfit() != "", replica.Unfit() != ""}
+}
+
+func (c syncConditions) mayBeBetter(was syncConditions) bool {
+	return was.limit != 0 && (c.limit > was.limit || c.limit == 0) || c.runID != was.runID ||
+		was.masterUnfit && !c.masterUnfit || was.replicaUnfit && !c.replicaUnfit
 }
 
 // countSyncs attributes the master's full synchronizations to a replica that is the only one to need any.
@@ -100,8 +115,8 @@ func (st *groupState) countSyncs(s *topology.State, g topology.Group, seen map[s
 			} else if next.linked.IsZero() {
 				next.linked = now
 			}
-			if next.limit != master.ReplicaOutputLimit {
-				next.until = time.Time{}
+			if conditionsOf(master, h).mayBeBetter(next.given) {
+				next.until, next.pause = time.Time{}, 0
 			}
 		}
 		if next != was {
@@ -131,7 +146,7 @@ func (d *decision) paceSyncs() {
 
 func (d *decision) syncAlarm(addr string, series syncSeries) Alarm {
 	a := Alarm{Code: "sync-failing", Server: addr,
-		Text: fmt.Sprintf("%d full synchronizations of %s have failed, so further ones are delayed", series.attempts-1, addr)}
+		Text: fmt.Sprintf("%d full synchronizations of %s have failed, so they are now %v apart", series.attempts-1, addr, max(series.pause, minSyncPause))}
 	limit, managed := d.master.ReplicaOutputLimit, d.s.Fleet.Manages(d.g.ID)
 	larger := fmt.Sprintf("%dmb", max(4*limit, 256<<20)>>20)
 	overflow := fmt.Sprintf("the writes during a synchronization exceed the master's output buffer limit for replicas, %s", bytesize.Format(limit))
@@ -141,7 +156,7 @@ func (d *decision) syncAlarm(addr string, series syncSeries) Alarm {
 		return a.WithEvidence(overflow).WithChoice("if each machine has "+larger+" of memory to spare for each master",
 			[]string{"CODIS.SERVER.CONFIG", "SET", "replica-output-buffer-limit", larger})
 	case managed || troubles != "" || limit == 0:
-		a.Advice = "see the logs of both servers"
+		a.Advice = "see the logs of both servers; a restart of the replica ends the delay"
 		return a.WithEvidence(troubles)
 	}
 	a.Advice = fmt.Sprintf(`if the master's log says so, run CONFIG SET client-output-buffer-limit "replica %s 0 0" on the group's servers`, larger)
@@ -166,10 +181,10 @@ func (r *reconciler) pauseSyncs(ctx context.Context, a action) error {
 	maps.Copy(logins, gd.logins)
 	logins[a.addr], gd.logins = login, logins
 	r.putGuard(gd)
-	limit := r.c.cfg.Watcher.Snapshot()[g.Master].ReplicaOutputLimit
+	seen := r.c.cfg.Watcher.Snapshot()
 	r.updateServer(a.addr, func(s *serverState) {
 		s.syncs.pause = min(max(2*s.syncs.pause, minSyncPause), maxSyncPause)
-		s.syncs.paused, s.syncs.limit, s.syncs.until = s.syncs.attempts, limit, time.Now().Add(s.syncs.pause)
+		s.syncs.paused, s.syncs.given, s.syncs.until = s.syncs.attempts, conditionsOf(seen[g.Master], seen[a.addr]), time.Now().Add(s.syncs.pause)
 	})
 	return nil
 }

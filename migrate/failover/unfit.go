@@ -63,8 +63,12 @@ func checkRelief(master, replica probe.Health, now time.Time) error {
 // checkClocks returns an error if a candidate would expire keys at another time than clients expect. Both arguments are relative to the
 // cluster's common clock. Expiry times are absolute, so a candidate that is ahead of its master deletes keys early even if its clock is right.
 func checkClocks(master, candidate time.Duration) error {
-	if ahead := candidate - master; ahead > probe.MaxSkew || ahead < -probe.MaxSkew && candidate.Abs() > probe.MaxSkew {
-		return fmt.Errorf("its clock is %s compared to its master's, so keys would expire at the wrong time; synchronize the clocks", probe.SkewText(ahead))
+	const effect = "so keys would expire at the wrong time; synchronize the clocks"
+	switch ahead := candidate - master; {
+	case ahead.Abs() > probe.MaxSkew && candidate.Abs() > probe.MaxSkew:
+		return fmt.Errorf("its clock is %s compared to its master's, %s", probe.SkewText(ahead), effect)
+	case ahead > probe.MaxSkew:
+		return fmt.Errorf("its master's clock is %s, %s", probe.SkewText(-ahead), effect)
 	}
 	return nil
 }
@@ -75,6 +79,18 @@ func checkClocksOf(master, candidate member, probed probe.Health) error {
 		return nil
 	}
 	return checkClocks(probed.Skew, probed.Skew+*candidate.clock-*master.clock)
+}
+
+// onlyStalled reports whether a master that the voters find down still works between long stalls. A probe can wait for two slow calls of
+// fsync. Its reply then names the disk, and a switchover loses nothing.
+func (d *decision) onlyStalled() bool {
+	m, patience := d.master, probe.PatienceOf(d.s.Settings)
+	if m.Failures > 0 && m.Contact != probe.ContactAccepted {
+		return false
+	}
+	silence := d.o.now.Sub(m.AliveAt)
+	return m.RTT > patience.Down && silence < patience.Down || // the votes predate its reply
+		m.Failures > 0 && silence < 2*patience.Busy && fedSince(d.g, d.o.seen, m.AliveAt.Add(patience.Down)) != ""
 }
 
 // relieve plans a switchover away from an unfit master.

@@ -56,6 +56,29 @@ func TestUnfitMasterIsRelievedOnlyByABetterReplica(t *testing.T) {
 	}
 }
 
+func TestStalledMasterThatFeedsItsReplicaGetsMoreTime(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		silence, idle time.Duration
+		contact       probe.Contact
+		want          bool
+	}{
+		{16 * time.Second, 8 * time.Second, probe.ContactAccepted, true},
+		{16 * time.Second, 15 * time.Second, probe.ContactAccepted, false},
+		{16 * time.Second, 0, probe.ContactNone, false},
+		{31 * time.Second, 0, probe.ContactAccepted, false},
+	} {
+		m, seen := pairOfServers(t)
+		now, replica := time.Now(), seen[replicaAddr]
+		replica.At, replica.IdleFor, replica.MasterAddr = now, tt.idle, masterAddr
+		seen[replicaAddr] = replica
+		d := &decision{s: m.State(), g: m.group(), o: view{seen: seen, now: now}, master: probe.Health{Failures: 9, Contact: tt.contact, AliveAt: now.Add(-tt.silence)}}
+		if d.onlyStalled() != tt.want {
+			t.Errorf("%+v", tt)
+		}
+	}
+}
+
 func TestStepThatKeepsFailingIsAProblem(t *testing.T) {
 	t.Parallel()
 	m, seen := pairOfServers(t)

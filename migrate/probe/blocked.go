@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"codis/router/resp"
 )
 
 // Blocked describes a command that made a server unresponsive.
@@ -29,20 +31,22 @@ const (
 	commandBytes = 64
 )
 
-// querySlowLog returns the slowest command that a server has finished since it became unresponsive.
-func (w *watch) querySlowLog(ctx context.Context, since time.Time) Blocked {
-	r, err := w.conn.Do(ctx, "SLOWLOG", "GET", slowest)
-	if err != nil {
-		return Blocked{}
-	}
-	var found Blocked
+// minBlocked is the duration up to which a command cannot explain a failed probe.
+const minBlocked = 50 * time.Millisecond
+
+// slowLog asks for the slowest command that a server has finished since it became unresponsive.
+func slowLog(since time.Time) query {
+	return query{[]string{"SLOWLOG", "GET", slowest}, func(o *observation, _ string, r resp.Reply) { o.blocked = slowestSince(r, since) }}
+}
+
+func slowestSince(r resp.Reply, since time.Time) (found Blocked) {
 	for _, entry := range r.Array { // ID, start time, microseconds, arguments
 		if len(entry.Array) < 4 {
 			continue
 		}
 		ended := time.Unix(entry.Array[1].Int, 0).Add(time.Second) // by the server's clock
 		took := time.Duration(entry.Array[2].Int) * time.Microsecond
-		if took > found.Took && ended.Add(took).After(since) {
+		if took > max(found.Took, minBlocked) && ended.Add(took).After(since) {
 			found = Blocked{Command: commandText(entry.Array[3].Strings()), Took: took, Seen: time.Now()}
 		}
 	}

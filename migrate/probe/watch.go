@@ -1,6 +1,7 @@
 package probe
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -53,6 +54,8 @@ type watch struct {
 	clock     time.Duration
 	// overdue is a probe that has timed out but is still awaited, or nil.
 	overdue *request
+	// unread has the queries that followed an overdue probe on conn, if their replies have not arrived with the probe's.
+	unread []query
 	// stuck is when the server became hung or busy. It is zero while the server responds normally.
 	stuck time.Time
 }
@@ -183,24 +186,24 @@ func (w *watch) try(ctx context.Context) observation {
 			w.capable, w.probes = false, 0
 		}
 	}
-	p := request{conn: w.conn, queries: w.queries()}
-	cmds := make([][]string, len(p.queries))
-	for i, q := range p.queries {
-		cmds[i] = q.args
+	p := &request{conn: w.conn}
+	if w.unread != nil {
+		p.pending, w.unread = [][]query{w.unread}, nil
 	}
 	if count := w.prober.cfg.Acknowledged; count != nil {
 		p.acknowledged = count(w.target.Addr) // before the probe is sent; see Mark
 	}
 	p.sent = time.Now()
-	if err := w.conn.Send(ctx, cmds...); err != nil {
-		return w.read(ctx, p, nil, err)
+	if err := p.send(ctx, w.queries()...); err != nil {
+		return w.read(ctx, p, err)
 	}
 	deadline, _ := ctx.Deadline()
-	replies, err := w.conn.Collect(ctx, len(cmds), time.Until(deadline))
-	if err == os.ErrDeadlineExceeded && w.master && w.overdue == nil && w.conn.Send(context.WithoutCancel(ctx), latency.args) == nil { // unwrapped, so the connection is usable
-		p.queries, w.overdue, w.conn = append(p.queries, latency), &p, nil
+	err := p.collect(ctx, time.Until(deadline), 0)
+	if err == os.ErrDeadlineExceeded && w.master && w.overdue == nil && // unwrapped, so the connection is usable
+		p.send(context.WithoutCancel(ctx), latency, slowLog(cmp.Or(w.stuck, p.sent))) == nil {
+		w.overdue, w.conn, p.late = p, nil, true
 	}
-	return w.read(ctx, p, replies, err)
+	return w.read(ctx, p, err)
 }
 
 var latency = query{[]string{"LATENCY", "LATEST"}, (*observation).readLatency}
@@ -208,9 +211,35 @@ var latency = query{[]string{"LATENCY", "LATEST"}, (*observation).readLatency}
 // request is a probe that has been sent.
 type request struct {
 	conn         *resp.Client
-	queries      []query
 	sent         time.Time
 	acknowledged uint64
+	// pending has the batches without replies. The server may stall between two of them.
+	pending [][]query
+	queries []query
+	replies []resp.Reply
+	// late reports that the probe has timed out, and that a last batch asks for the cause.
+	late bool
+}
+
+func (p *request) send(ctx context.Context, batch ...query) error {
+	cmds := make([][]string, len(batch))
+	for i, q := range batch {
+		cmds[i] = q.args
+	}
+	p.pending = append(p.pending, batch)
+	return p.conn.Send(ctx, cmds...)
+}
+
+// collect reads replies until only keep batches are pending. It may be called again after os.ErrDeadlineExceeded.
+func (p *request) collect(ctx context.Context, wait time.Duration, keep int) error {
+	for end := time.Now().Add(wait); len(p.pending) > keep; p.pending = p.pending[1:] {
+		replies, err := p.conn.Collect(ctx, len(p.pending[0]), max(time.Until(end), time.Millisecond))
+		if err != nil {
+			return err
+		}
+		p.queries, p.replies = append(p.queries, p.pending[0]...), append(p.replies, replies...)
+	}
+	return nil
 }
 
 // collectOverdue replaces the outcome of a failed probe with that of an overdue one, if its replies have arrived by now. A
@@ -221,12 +250,16 @@ func (w *watch) collectOverdue(ctx context.Context, failed observation) observat
 		w.dropOverdue()
 		return failed
 	}
-	replies, err := p.conn.Collect(ctx, len(p.queries), time.Millisecond)
+	err := p.collect(ctx, 0, 1)
 	if err == os.ErrDeadlineExceeded {
 		return failed
 	}
-	w.overdue, w.conn = nil, p.conn
-	return w.read(ctx, *p, replies, err)
+	if w.overdue, w.conn = nil, p.conn; err == nil {
+		if err = p.collect(ctx, 0, 0); err == os.ErrDeadlineExceeded {
+			w.unread, err = p.pending[0], nil
+		}
+	}
+	return w.read(ctx, p, err)
 }
 
 func (w *watch) dropOverdue() {
@@ -237,8 +270,8 @@ func (w *watch) dropOverdue() {
 }
 
 // read turns the outcome of a request into an observation.
-func (w *watch) read(ctx context.Context, p request, replies []resp.Reply, err error) observation {
-	q, sent := p.queries, p.sent
+func (w *watch) read(ctx context.Context, p *request, err error) observation {
+	q, replies, sent := p.queries, p.replies, p.sent
 	o := observation{at: time.Now(), acknowledged: p.acknowledged, ip: p.conn.IP(), certificateExpiry: p.conn.CertificateExpiry()}
 	o.rtt = o.at.Sub(sent)
 	if err != nil || len(replies) != len(q) {
@@ -262,9 +295,9 @@ func (w *watch) read(ctx context.Context, p request, replies []resp.Reply, err e
 	if o.rtt >= slowProbe || !w.stuck.IsZero() {
 		w.delayedAt = o.at
 	}
-	if w.probes++; o.state == StateUp && w.capable && o.rtt >= slowProbe && o.diskWait.After(sent.Add(w.clock-time.Second)) {
+	if w.probes++; w.unread != nil || o.state == StateUp && w.capable && (p.late || o.rtt >= slowProbe && o.diskWait.After(sent.Add(w.clock-time.Second))) {
 		w.stuck = time.Time{}
-		return o // another query would time out
+		return o // another query may time out, which would cost the connection
 	}
 	if o.state == StateUp && (w.reconfigured.Swap(false) || !w.capable || w.probes%capabilitiesEvery == 1) {
 		caps, err := redis.AskCapabilities(ctx, w.conn)
@@ -279,7 +312,11 @@ func (w *watch) read(ctx context.Context, p request, replies []resp.Reply, err e
 		w.markStuck(sent)
 		o.blocked = w.queryRunningFunction(ctx)
 	case o.state == StateUp && !w.stuck.IsZero():
-		o.blocked, w.stuck = w.querySlowLog(ctx, w.stuck), time.Time{}
+		q := slowLog(w.stuck)
+		if r, err := w.conn.Do(ctx, q.args...); err == nil {
+			q.read(&o, w.target.Addr, r)
+		}
+		w.stuck = time.Time{}
 	}
 	w.fresh, w.uncounted = w.fresh && o.runID == "", w.uncounted && !o.counted()
 	// Only a new handshake shows a renewed or expired certificate.
@@ -315,7 +352,7 @@ func (w *watch) markStuck(at time.Time) {
 func (w *watch) disconnect() {
 	if w.conn != nil {
 		w.conn.Close()
-		w.conn = nil
+		w.conn, w.unread = nil, nil
 	}
 }
 

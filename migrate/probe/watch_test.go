@@ -262,6 +262,20 @@ func TestProberBacksOff(t *testing.T) {
 }
 
 // TestCloseLeavesNothing is not parallel, because it inspects all goroutines of the process.
+// A setting that changes on a master and on its replica must not seem to differ until both are inspected again.
+func TestBacklogSizeIsCurrent(t *testing.T) {
+	t.Parallel()
+	s := resptest.StartRedis(t)
+	p := probetest.New(t, probetest.Quick(), target(s))
+	probetest.Wait(t, p, s.Addr, "the settings", func(h probe.Health) bool { return h.Capabilities.Known })
+	s.Do(t, "CONFIG", "SET", "repl-backlog-size", "7mb")
+	changed := time.Now()
+	probetest.Wait(t, p, s.Addr, "a later probe", func(h probe.Health) bool { return h.Load.Told.After(changed) })
+	if got := p.Snapshot()[s.Addr].Backlog; got != 7<<20 {
+		t.Errorf("the backlog has %d bytes", got)
+	}
+}
+
 func TestCloseLeavesNothing(t *testing.T) {
 	resptest.CheckLeaks(t)
 	s := resptest.StartRedis(t)

@@ -112,7 +112,7 @@ func Explain(addr string, err error) error {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		e.Text, e.Hint = "connection refused", "check that redis-server is running and that its bind setting includes this address"
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded), errors.As(err, &ne) && ne.Timeout():
-		e.Text, e.Hint = "timed out", "check whether the server is hung or a firewall drops packets from this node"
+		e.Text, e.Hint = "timed out", "check whether the server is hung, its disk is stalled, or a firewall drops packets from this node"
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
 		e.Text, e.Hint = "it closed the connection without a reply", "check that a redis-server listens there; if it requires TLS or a client certificate, see the settings backend-tls-*"
 	default:

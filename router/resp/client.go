@@ -118,7 +118,7 @@ func (c *Client) Collect(ctx context.Context, n int, wait time.Duration) ([]Repl
 		m, err := c.conn.Read(first)
 		stop()
 		if c.in = first[:m]; m == 0 && errors.Is(err, os.ErrDeadlineExceeded) {
-			return nil, err
+			return nil, os.ErrDeadlineExceeded
 		}
 	}
 	c.out = c.out[:0]

@@ -230,6 +230,26 @@ func TestClientContext(t *testing.T) {
 	})
 }
 
+func TestCollectCanBeRepeated(t *testing.T) {
+	t.Parallel()
+	s := resptest.StartRedis(t)
+	c, err := resp.Dial(t.Context(), resp.ClientOptions{Addr: s.Addr})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if err := c.Send(t.Context(), []string{"BLPOP", "list", "0"}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Collect(t.Context(), 1, time.Millisecond); err != os.ErrDeadlineExceeded {
+		t.Fatalf("got %#v, want the unwrapped error", err)
+	}
+	s.Do(t, "RPUSH", "list", "x")
+	if replies, err := c.Collect(t.Context(), 1, time.Minute); err != nil || replies[0].Strings()[1] != "x" {
+		t.Errorf("got %v, %v", replies, err)
+	}
+}
+
 func TestClientDetach(t *testing.T) {
 	s := resptest.StartRedis(t)
 	c := s.Client(t)

@@ -237,7 +237,9 @@ func (p *planner) shrink(g *Group, surplus int) {
 	}
 	worst := g.find(func(s Server) bool { return s.Leaving && s.ID != g.Master })
 	if worst == nil && surplus > 0 {
-		cost := func(s Server) []int { return []int{p.overlap(g, s.Machine, s.ID), p.load(s.Machine, 0)} }
+		cost := func(s Server) []int {
+			return []int{one(p.drained(s)), p.overlap(g, s.Machine, s.ID), p.load(s.Machine, 0)}
+		}
 		for i, s := range g.Servers {
 			if s.ID != g.Master && (worst == nil || slices.Compare(cost(s), cost(*worst)) >= 0) {
 				worst = &g.Servers[i]

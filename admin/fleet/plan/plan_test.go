@@ -273,7 +273,7 @@ func TestDrainPassesOverANewerReplica(t *testing.T) {
 	c.SpreadServers, c.Machines[0].Drained = false, true
 	c.Groups = []Group{{ID: 1, Master: "m", Older: map[int]bool{0: true, 3: true},
 		Servers: []Server{{ID: "m", State: Ready}, {ID: "r", Machine: 1, State: Ready, Newer: true}}}}
-	if got := describeAll(t, c); !strings.HasPrefix(got, "start a server on node n3; attach the replica on node n3; switch over to the replica on node n3") {
+	if got := describeAll(t, c); !strings.HasPrefix(got, "start a server on node n3; attach the replica on node n3; switch over to the replica on node n3; remove the replica on node n0") {
 		t.Errorf("got %s", got)
 	}
 	c.Groups[0].Older = nil // the drained node has the new version too

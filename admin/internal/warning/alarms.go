@@ -29,7 +29,7 @@ func (c *collector) alarms() {
 		switch {
 		case a.Notice:
 			p.Level, machine = LevelNotice, ""
-		case c.owned[a.Group] > 0 && stopsMaster(a, g):
+		case c.owned[a.Group] > 0 && (stopsMaster(a, g) || a.Code == "failover-failed" && g.Promotion != nil): // a promotion holds requests
 			p.Level = LevelCritical
 		}
 		c.addOutage(p, machine)

@@ -120,6 +120,17 @@ func TestRemediesFitTheSituation(t *testing.T) {
 			s.Alarms = []failover.Alarm{failover.Alarm{Group: 1, Server: "b:1", Code: "resync-blocked", Text: "x", Advice: "z"}.WithEvidence("y").WithChoice("if you accept losing it", []string{"C", "FORCE"})}
 		}, "degraded resync-blocked: group 1: x; y; z; if you accept", "replica-link"},
 
+		{"roles that a node without a lease knows", external, func(s *scene) {
+			s.Servers["a:1"], s.Servers["b:1"], s.Status.LeaseLeft = s.Servers["b:1"], s.Servers["a:1"], 0
+		}, "no-lease", "-role"},
+		{"stalled promotion", external, func(s *scene) {
+			g := s.State.Groups[1]
+			g.Promotion = &topology.Promotion{To: "b:1"}
+			s.State.Groups[1], s.Alarms = g, []failover.Alarm{{Group: 1, Code: "failover-failed"}}
+		}, "critical failover-failed", "degraded"},
+		{"node with a wrong clock", external, func(s *scene) { s.Nodes = map[string]NodeReport{"n2": {Skew: -time.Minute}, "n3": {Skew: time.Second}} },
+			"degraded clock-skew: the clock of node n2 (b:9) is 1m0s behind", "n3"},
+
 		{"rolling restart", managed, func(s *scene) { s.down("b:1"); s.State.Fleet.Task = restarting }, "notice server-down", "degraded"},
 		{"machine fails during a restart", managed, func(s *scene) {
 			s.down("b:1")

@@ -111,6 +111,7 @@ func (c *collector) master(g topology.Group, h probe.Health) {
 		p.Evidence, p.Remedy = c.copies(g), c.masterRemedy(g, h)
 		c.addOutage(p, c.outages[p.Subject])
 		return
+	case c.leaseless():
 	case h.State == probe.StateUp && h.Role == redis.RoleReplica && !c.promoting(g, h) && !c.hasAlarm(g.ID, h.Addr, "master-role"):
 		p.Code, p.Cause = "master-role", name+" reports that it is a replica, so writes fail"
 		p.Remedy = Advise("its role is restored automatically if it still has the group's data")
@@ -141,6 +142,7 @@ func (c *collector) replica(g topology.Group, h probe.Health) {
 			p.Evidence = []string{fmt.Sprintf("if %s fails now, no failover is possible", g.Master)}
 		}
 	case h.State != probe.StateUp, !masterUp: // too early to warn, or the replica will be reconfigured when the master returns
+	case c.leaseless():
 	case h.Role == redis.RoleMaster:
 		p.Code, p.Cause = "replica-role", name+" reports that it is a master"
 		p.Remedy = Advise("its role is restored automatically within seconds")

@@ -121,10 +121,15 @@ func (c *collector) protection() {
 	}
 }
 
+// leaseless reports whether this node has no lease. It may then have missed a promotion, so it cannot judge the servers' roles.
+func (c *collector) leaseless() bool {
+	return c.Status.Joined && !c.Status.Removed && c.Status.LeaseLeft <= 0
+}
+
 // leases warns about this node's lease and, on the leader, about nodes whose lease is not renewed.
 func (c *collector) leases() {
 	st, loss, limit := c.Status, c.State.Settings.Text("on-quorum-loss"), c.State.Settings.Duration("lease")
-	if st.Joined && !st.Removed && st.LeaseLeft <= 0 {
+	if c.leaseless() {
 		effect, level := "rejects all data commands", LevelCritical
 		switch loss {
 		case "reads":

@@ -18,7 +18,7 @@ var troubleAdvice = map[string]string{
 	probe.TroubleCrashes:     "see its log; if it lacks memory, lower maxmemory or raise the limit",
 	probe.TroubleClock:       "synchronize its machine's clock",
 	probe.TroubleRefusing:    "close the connections that other programs have opened to it, or raise that limit",
-	probe.TroubleAOF:         "its node has it rewrite the AOF; find out what deleted the files",
+	probe.TroubleAOF:         "find out what deleted them; its node has the AOF rewritten, and this problem ends after 10 minutes",
 }
 
 // troubles warns about a server that is sick. Only the leader has the nodes' reports, so a follower leaves this to it.

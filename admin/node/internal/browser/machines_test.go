@@ -47,6 +47,10 @@ func TestPageManagesMachines(t *testing.T) {
 	p.press(kb.Escape)
 
 	p.offersNo("Remove… n3")
+	p.visit("overview")
+	p.see("Memory of group ")
+	p.see("Disk of node ")
+	p.review("headroom")
 	p.visit("groups")
 	p.wait("the groups", find("Migrate slots… from group 1"))
 	p.offersNo("Password… of group 1", "Attach server… to group 1", "Delete… group 1")

@@ -67,7 +67,7 @@ func managedMachineLost(t *testing.T) *operator {
 	s.PowerOff(node)
 	o.addr = otherNode(s, node)
 	o.await("server-down", func(found []admin.Warning) bool { return len(found) == 1 && found[0].Machine == node })
-	if _, out := nodetest.RunBinary(t, "info", "--addr", o.addr); strings.Count(out, "\ndegraded ") != 1 || !strings.Contains(out, "machine "+node+" is unreachable") {
+	if _, out := nodetest.RunBinary(t, "info", "--addr", o.addr); strings.Count(out, "\ndegraded ") != 1 || !strings.Contains(out, "machine "+node+" at 127.0.0.1 is unreachable") {
 		t.Errorf("want one problem:\n%s", out)
 	}
 	return o

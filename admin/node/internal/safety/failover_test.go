@@ -62,19 +62,6 @@ func addrsOfAll(groups [][]*resptest.Server) [][]string {
 	return addrs
 }
 
-// waitMasters waits until the second server of each group has been promoted.
-func waitMasters(tb testing.TB, c *nodetest.Cluster, groups [][]*resptest.Server) {
-	tb.Helper()
-	nodetest.WaitFor(tb, "the failovers", func() error {
-		for i, servers := range groups {
-			if g := c.Nodes[0].Store().State().Groups[i+1]; g.Master != servers[1].Addr || g.Promotion != nil {
-				return fmt.Errorf("group %+v, alarms %v", g, c.Nodes[0].Promoter().Alarms())
-			}
-		}
-		return nil
-	})
-}
-
 // TestMassMasterOutageOnlyRaisesAlarm checks that no failover starts when most masters become unreachable together. The nodes
 // themselves may be partitioned, so they wait ten times down-after.
 func TestMassMasterOutageOnlyRaisesAlarm(t *testing.T) {

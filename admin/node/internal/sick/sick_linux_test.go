@@ -87,16 +87,16 @@ func (g *group) load() *nodetest.Load {
 
 func TestMasterWithASlowDiskIsReplaced(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{"always", "everysec"} {
-		t.Run(mode, func(t *testing.T) { slowDisk(newGroup(t, 1), mode) })
-	}
+	t.Run("always", func(t *testing.T) { slowDisk(newGroup(t, 1), "always", 8000) })
+	t.Run("everysec", func(t *testing.T) { slowDisk(newGroup(t, 1), "everysec", 8000) })
+	t.Run("stalls between the replies of a probe", func(t *testing.T) { slowDisk(newGroup(t, 1), "always", 2000) })
 }
 
-func slowDisk(g *group, mode string) {
+func slowDisk(g *group, mode string, milliseconds int) {
 	t := g.t
 	g.Run("server config set appendfsync " + mode)
 	all, load := g.servers(), g.load()
-	cure := g.inject(all[0], "fsync", 8000)
+	cure := g.inject(all[0], "fsync", milliseconds)
 	g.awaitMaster(all[1])
 	nodetest.AwaitWarning(t, g.addr, "disk-slow", all[0].Addr)
 	nodetest.WantText(t, g.Run("history"), "switchover from "+all[0].Addr, "its disk is too slow")
@@ -105,6 +105,18 @@ func slowDisk(g *group, mode string) {
 	g.Refuses("node ok-to-stop "+all[1].node, all[0].Addr+" is unfit")
 	load.Stop()
 	load.Verify(g.addr)
+}
+
+func TestReplicaWithASlowDiskCanBePromoted(t *testing.T) {
+	g := newGroup(t, 1)
+	g.Run("server config set appendfsync everysec")
+	all := g.servers()
+	g.inject(all[1], "fsync", 2100)                     // it needs two calls to persist its role
+	nodetest.WaitFor(t, "the promotion", func() error { // it is aborted if the replica is already waiting for its disk
+		_, err := g.Exec("group promote 1 " + all[1].Addr)
+		return err
+	})
+	g.awaitMaster(all[1])
 }
 
 func TestMasterWithAFullDiskIsReplaced(t *testing.T) {
@@ -188,6 +200,29 @@ func TestFailedAndDeletedAOFs(t *testing.T) {
 		return nil
 	})
 	nodetest.WantText(t, g.Run("info"), "group 1 has the least room", "node n1 has the least room")
+}
+
+func TestDrainBesideANewerReplicaUsesATemporaryOne(t *testing.T) {
+	t.Parallel()
+	resptest.Reference(t)
+	newer, err := resptest.NewerPath()
+	if err != nil {
+		resptest.Unavailable(t, "%v", err)
+	}
+	s := nodetest.NewSite(t, 1)
+	s.Relax()
+	s.Run("scale --groups 1 --replicas 0")
+	s.Fill()
+	s.Add(1, "--redis-server", newer)
+	s.Run("scale --replicas 1")
+	s.Add(1)
+	s.Settled()
+	s.Run("node drain n1")
+	f := s.Settled()
+	if heir := nodetest.MachineOf(f, "n3").Servers; len(heir) != 1 || heir[0].Role != "master" || len(nodetest.MachineOf(f, "n2").Servers) != 1 {
+		t.Fatalf("got %+v, want the master on n3 and a replica on n2", f.Machines)
+	}
+	s.VerifyIntact(f)
 }
 
 func TestOperatorGetsInWithoutFileDescriptors(t *testing.T) {
