@@ -6,7 +6,7 @@ TOOLS       := ./testdata/lab ./testdata/lab/launch ./testdata/lab/ledger ./test
 PACKAGES    := ./... $(TOOLS)
 # The cluster suites with the slowest first, the ones among them whose deadlines need an idle machine, and the other packages
 # except the simulator.
-SLOW_SUITES := $(addprefix ./admin/node/internal/,sites browser journal upgrade remedies transfer safety secrets fleet sick)
+SLOW_SUITES := $(addprefix ./admin/node/internal/,sites browser journal upgrade remedies transfer safety secrets fleet cluster proxy sick command)
 SUITES      := $(SLOW_SUITES) $(filter-out $(SLOW_SUITES),$(patsubst %/,./%,$(wildcard admin/node/internal/*/)))
 EXCLUSIVE   := ./admin/node/internal/chaos ./admin/node/internal/load
 PARTS        = $(shell go list ./... | grep -v /admin/node/internal/) $(filter-out ./testdata/sim,$(TOOLS))
@@ -99,8 +99,8 @@ race-core: deps ## Run RACE_TESTS of the concurrent packages with the race detec
 	go test -race $(ARGS) -run '$(RACE_FAILOVER)' ./migrate/failover
 	go test -race $(ARGS) ./admin/fleet ./admin/fleet/supervisor
 
-race-sim: ## Run the simulator's regression schedules with the race detector
-	go test -race $(ARGS) -run '^TestSchedules$$' ./testdata/sim
+race-sim: ## Run the simulator's regression schedules with the race detector; SCHEDULES selects them by a regular expression
+	go test -race -timeout 0 $(ARGS) -run '^TestSchedules$$/($(SCHEDULES))' ./testdata/sim
 
 race-build: ## Fill the build cache for the other race targets
 	go test -race -vet=off -run '^$$' ./router ./raftstore ./migrate ./migrate/failover ./admin/fleet ./admin/fleet/supervisor

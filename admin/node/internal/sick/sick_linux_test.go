@@ -3,6 +3,7 @@ package sick_test
 
 import (
 	"encoding/json"
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -18,6 +19,15 @@ import (
 	"codis/router/resp/resptest"
 	"codis/testdata/lab/ledger"
 )
+
+// TestMain runs more tests at a time than the other suites, because these mostly wait for slow disks.
+func TestMain(m *testing.M) {
+	flag.Parse()
+	if err := flag.Set("test.parallel", "5"); err != nil {
+		panic(err)
+	}
+	m.Run()
+}
 
 // group is a cluster with one managed group, whose servers run with the library in testdata/sick.
 type group struct {
