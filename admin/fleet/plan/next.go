@@ -120,16 +120,16 @@ func (p *planner) group(g *Group) {
 	// A former master may be unable to sync until it runs the new version too.
 	unready := g.find(func(s Server) bool { return staying(s) && s.State != Ready && !(s.Outdated && s.State == Behind) })
 	// A newer master would leave the older servers behind, so a temporary replica of their version takes over if there is room for one.
-	heir := p.successor(g, Ready)
-	strands := mustMove && heir != nil && g.Strands(heir) != nil
+	candidate := p.successor(g, Ready)
+	strands := mustMove && candidate != nil && g.Strands(candidate) != nil
 	awaited := g.find(func(s Server) bool { return s.State < Ready && staying(s) && g.Older[s.Machine] })
 	switch {
 	case strands && awaited == nil && p.olderPlace(g) != NoMachine:
 		if !p.syncing {
 			p.create(g, p.olderPlace(g), "")
 		}
-	case mustMove && heir != nil && !(strands && awaited != nil):
-		p.step(Promote, g, heir)
+	case mustMove && candidate != nil && !(strands && awaited != nil):
+		p.step(Promote, g, candidate)
 	case lost != nil:
 		p.step(Detach, g, lost)
 	case started != nil && g.Master != "":

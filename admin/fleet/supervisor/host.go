@@ -15,7 +15,7 @@ import (
 
 // Finding is a setting of a node's host that does not suit Redis.
 type Finding struct {
-	// Cause is a clause about the host, and Fix says what to change.
+	// Cause is a clause about the host, and Fix describes the change.
 	Cause string `json:"cause"`
 	Fix   string `json:"fix"`
 }

@@ -9,7 +9,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// troubleAdvice says what to do on the machine of a server with a probe.Trouble.
+// troubleAdvice has the remedy for the machine of a server with a probe.Trouble.
 var troubleAdvice = map[string]string{
 	probe.TroubleDiskFailing: "free disk space, or repair the disk",
 	probe.TroubleDiskSlow:    "check the disk, and what else uses it",

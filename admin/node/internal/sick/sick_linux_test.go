@@ -229,7 +229,7 @@ func TestDrainBesideANewerReplicaUsesATemporaryOne(t *testing.T) {
 	s.Settled()
 	s.Run("node drain n1")
 	f := s.Settled()
-	if heir := nodetest.MachineOf(f, "n3").Servers; len(heir) != 1 || heir[0].Role != "master" || len(nodetest.MachineOf(f, "n2").Servers) != 1 {
+	if servers := nodetest.MachineOf(f, "n3").Servers; len(servers) != 1 || servers[0].Role != "master" || len(nodetest.MachineOf(f, "n2").Servers) != 1 {
 		t.Fatalf("got %+v, want the master on n3 and a replica on n2", f.Machines)
 	}
 	s.VerifyIntact(f)
