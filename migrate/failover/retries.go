@@ -50,7 +50,7 @@ func (d *decision) reportFailing() {
 	}
 }
 
-// Redis repeats a failed full synchronization at once, and each costs the master a fork and a snapshot. After maxSyncs, the replica
+// Redis repeats a failed full synchronization immediately, and each costs the master a fork and a snapshot. After maxSyncs, the replica
 // gets a wrong password for a while. That lets a transfer that is in progress finish.
 const (
 	maxSyncs = 3

@@ -15,11 +15,11 @@ import (
 // reliefEvery is the minimum interval between two attempts to replace a group's unfit master, each of which pauses its clients.
 const reliefEvery = 30 * time.Second
 
-// Relief says how a group can get rid of an unfit master.
+// Relief describes how a group can replace an unfit master.
 type Relief struct {
 	// Candidate is a replica that can take over without loss. If it is empty, Why is the reason.
 	Candidate string
-	// Automatic reports that the leader switches over by itself. If it does not, Why is the reason.
+	// Automatic reports that the leader switches over without an operator. If it does not, Why is the reason.
 	Automatic bool
 	Why       string
 }

@@ -79,6 +79,35 @@ func TestStalledMasterThatFeedsItsReplicaGetsMoreTime(t *testing.T) {
 	}
 }
 
+func TestSyncDelayEndsWithItsLikelyCause(t *testing.T) {
+	t.Parallel()
+	full := []probe.Trouble{{Code: probe.TroubleDiskFailing, Text: "its disk is full"}}
+	for _, tt := range []struct {
+		name   string
+		change func(master, replica *probe.Health)
+		ends   bool
+	}{
+		{"no change", func(_, _ *probe.Health) {}, false},
+		{"a lower limit", func(m, _ *probe.Health) { m.ReplicaOutputLimit /= 2 }, false},
+		{"a higher limit", func(m, _ *probe.Health) { m.ReplicaOutputLimit *= 2 }, true},
+		{"a restart", func(_, r *probe.Health) { r.RunID = "c" }, true},
+		{"a freed disk", func(_, r *probe.Health) { r.Troubles = nil }, true},
+	} {
+		m, seen := pairOfServers(t)
+		now, master, replica := time.Now(), seen[masterAddr], seen[replicaAddr]
+		master.Told, master.ReplicaOutputLimit, replica.LinkUp, replica.Troubles = now, 1<<20, false, full
+		var st groupState
+		st.setServer(replicaAddr, func(s *serverState) {
+			s.syncs = syncSeries{master: masterProcess(m.group()), given: conditionsOf(master, replica), until: now.Add(time.Minute)}
+		})
+		tt.change(&master, &replica)
+		st.countSyncs(m.State(), m.group(), map[string]probe.Health{masterAddr: master, replicaAddr: replica}, now)
+		if st.resting(replica, now) == tt.ends {
+			t.Errorf("%s: want the delay to end: %v", tt.name, tt.ends)
+		}
+	}
+}
+
 func TestStepThatKeepsFailingIsAProblem(t *testing.T) {
 	t.Parallel()
 	m, seen := pairOfServers(t)

@@ -26,7 +26,7 @@ const (
 	maxLogRead = 64 << 10
 )
 
-// symptoms is what a node can tell about a server that its INFO does not show.
+// symptoms holds what a node knows about a server beyond its INFO.
 type symptoms struct {
 	// crashes has the times of the recent unexpected exits, and crash describes the last one.
 	crashes []time.Time
