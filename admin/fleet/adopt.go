@@ -31,8 +31,8 @@ func (t *term) adopt(ctx context.Context, v View) (moved bool, err error) {
 	return true, nil
 }
 
-// moves returns the new locations of the servers whose recorded node or host is out of date. Each server keeps its port if the port
-// is free.
+// moves returns the new locations of the servers whose recorded node or host is out of date, or whose address a former server
+// occupies. Each server keeps its port if the port is free.
 func (v View) moves() (moves []topology.ServerMove) {
 	if v.State.Format < topology.AdoptionFormat {
 		return nil
@@ -51,8 +51,14 @@ func (v View) moves() (moves []topology.ServerMove) {
 			move.Addr = net.JoinHostPort(host, port)
 		}
 		_, member := v.State.Nodes[move.Node]
-		if member && (move.Node != m.Node || move.Addr != m.Addr) && (m.Phase == topology.ServerMember || !v.attached(m)) {
+		blocked := m.Active() && v.Status(m).PID == 0 && slices.Contains(v.Reports[move.Node].Occupied, move.Addr)
+		if member && (move.Node != m.Node || move.Addr != m.Addr || blocked) && (m.Phase == topology.ServerMember || !v.attached(m)) {
 			moves, used[m.Addr] = append(moves, move), false
+		}
+	}
+	for _, move := range moves {
+		for _, addr := range v.Reports[move.Node].Occupied {
+			used[addr] = true
 		}
 	}
 	var displaced []*topology.ServerMove
