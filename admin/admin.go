@@ -177,6 +177,9 @@ type Ops struct {
 	headroom headroom.Tracker
 	// disks is nil unless TrackHeadroom is running.
 	disks atomic.Pointer[func() map[string]supervisor.Disk]
+	auto  autoRules
+	// skew is the latest result of WatchAutoRules.
+	skew atomic.Pointer[warning.Skew]
 }
 
 // New returns an Ops, or an error if cfg is invalid.
@@ -185,6 +188,7 @@ func New(cfg Config) (*Ops, error) {
 		return nil, err
 	}
 	o := &Ops{cfg: cfg, log: cfg.Logger.With("component", "admin"), operations: Operations()}
+	o.auto.turn, o.auto.refusals = make(chan struct{}, 1), map[string]autoRefusal{}
 	o.acks.pass = cfg.Store.Acked
 	return o, nil
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"codis/admin/internal/operation"
 	"codis/migrate"
@@ -18,13 +19,13 @@ import (
 
 func colocateOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.COLOCATE", Sub: "ADD", HTTP: "addRule POST /colocation/rules", Takes: TakesKeys, Do: operation.Change((*Ops).ruleAdd),
+		Name: "CODIS.COLOCATE", Sub: "ADD", HTTP: "addRule POST /colocation/rules", Takes: TakesKeys, AwaitsRules: true, Do: operation.Change((*Ops).ruleAdd),
 		Help: "Keep all keys with given prefixes, or of a database, in one slot",
 		About: "Transactions, scripts and multi-key commands then work on these keys as on a single Redis. A background\n" +
 			"job moves the existing keys, which stay readable and writable. See codis docs colocation.",
 		Examples: []string{"codis colocate add jobs --prefix bull: --dry-run", "codis colocate add celery --db 1", "codis colocate add jobs --prefix bull: --prefix rq: --replace"},
 	}, {
-		Name: "CODIS.COLOCATE", Sub: "DEL", HTTP: "deleteRule DELETE /colocation/rules/{name}", Takes: TakesKeys, Do: operation.Change((*Ops).ruleDel),
+		Name: "CODIS.COLOCATE", Sub: "DEL", HTTP: "deleteRule DELETE /colocation/rules/{name}", Takes: TakesKeys, AwaitsRules: true, Do: operation.Change((*Ops).ruleDel),
 		Help:     "Delete a co-location rule and distribute its keys across the groups",
 		Examples: []string{"codis colocate del jobs"},
 	}, {
@@ -167,51 +168,75 @@ type ruleChange struct {
 }
 
 func (o *Ops) ruleAdd(ctx context.Context, who Caller, r RuleAdd) (RuleChanged, error) {
-	return o.changeRule(ctx, who, r.RuleOptions, func(ctx context.Context, s *topology.State) (best ruleChange, err error) {
-		add := topology.RuleAdd{Rule: r.rule(), Options: r.limits(), Replace: r.Replace}
-		if _, err := simulate(s, add); err != nil {
-			return best, err
+	add := topology.RuleAdd{Rule: r.rule(), Options: r.limits(), Replace: r.Replace}
+	plan := func(ctx context.Context, s *topology.State) (ruleChange, error) {
+		rest, superseded := withoutSuperseded(s, add.Rule)
+		if _, err := simulate(rest, add); err != nil {
+			return ruleChange{}, err
 		}
-		sizes, notes := o.measureUnit(ctx, s, add.Rule)
+		sizes, notes := o.measureUnit(ctx, rest, add.Rule)
 		for _, prefix := range r.Prefixes {
 			if strings.HasSuffix(prefix, "*") {
 				notes = append(notes, migrate.Check{Name: "prefix", Result: migrate.ResultWarn, Text: fmt.Sprintf("prefix %q is literal: its * is not a wildcard", prefix)})
 			}
 		}
-		for _, group := range rankGroups(s, sizes) {
-			var ok bool
-			if add.Rule.Slot, ok = s.SlotForRule(group); !ok || r.Group != 0 && group != int(r.Group) {
-				continue
-			}
-			change := ruleChange{add, add.Rule.Slot, sizes, slices.Concat(notes, o.preflightRule(ctx, s, add))}
-			if !slices.ContainsFunc(change.checks, func(c migrate.Check) bool { return c.Name == migrate.CheckMemory && c.Result != migrate.ResultOK }) {
-				return change, nil
-			}
-			if best.body == nil {
-				best = change
-			}
+		homes := slices.DeleteFunc(homeSlots(rest, sizes), func(slot int) bool { return r.Group != 0 && s.Slots[slot].Group != int(r.Group) })
+		if len(homes) == 0 {
+			return ruleChange{}, operation.Refuse(topology.CodeNoGroup, "see CODIS.SLOTS", "group %d does not exist or owns no slots", r.Group)
 		}
-		if best.body == nil {
-			err = operation.Refuse(topology.CodeNoGroup, "see CODIS.SLOTS", "group %d does not exist or owns no slots", r.Group)
+		if superseded != nil { // the checks depend on where the deletion leaves the keys
+			return ruleChange{add, homes[0], sizes, slices.Concat(superseded, notes)}, nil
 		}
-		return best, err
-	})
+		change := o.checkHomes(ctx, o.cfg.ScanTimeout, s, add, sizes, homes)
+		change.checks = slices.Concat(notes, change.checks)
+		return change, nil
+	}
+	if !r.DryRun && o.cfg.Store.State().Superseded(add.Rule) != nil {
+		if _, err := plan(ctx, o.awaitRuleJob(ctx)); err != nil {
+			return RuleChanged{}, err
+		}
+		if err := o.deleteSuperseded(ctx, who, r); err != nil {
+			return RuleChanged{}, err
+		}
+	}
+	return o.changeRule(ctx, who, r.RuleOptions, plan)
 }
 
-// rankGroups orders the groups by suitability for a new rule: most matching data first, then fewest rules.
-func rankGroups(s *topology.State, sizes map[int]keyspace.Load) []int {
+// checkHomes returns the change that adds a rule in the first of the slots whose group has room for it, or else in the first slot.
+func (o *Ops) checkHomes(ctx context.Context, timeout time.Duration, s *topology.State, add topology.RuleAdd, sizes map[int]keyspace.Load, homes []int) (best ruleChange) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	for _, add.Rule.Slot = range homes {
+		change := ruleChange{add, add.Rule.Slot, sizes, o.preflightRule(ctx, s, add)}
+		if !slices.ContainsFunc(change.checks, func(c migrate.Check) bool { return c.Name == migrate.CheckMemory && c.Result != migrate.ResultOK }) {
+			return change
+		}
+		if best.body == nil {
+			best = change
+		}
+	}
+	return best
+}
+
+// homeSlots returns a slot of each group for a new rule, ordered by suitability: most matching data first, then fewest rules.
+func homeSlots(s *topology.State, sizes map[int]keyspace.Load) (slots []int) {
 	rules := map[int]int{}
 	for _, r := range s.Rules {
 		rules[s.Slots[r.Slot].Group]++
 	}
 	groups := sortedKeys(s.Groups)
 	slices.SortStableFunc(groups, func(a, b int) int { return cmp.Or(cmp.Compare(sizes[b].Bytes, sizes[a].Bytes), rules[a]-rules[b]) })
-	return groups
+	for _, group := range groups {
+		if slot, ok := s.SlotForRule(group); ok {
+			slots = append(slots, slot)
+		}
+	}
+	return slots
 }
 
 func (o *Ops) ruleDel(ctx context.Context, who Caller, r RuleDel) (RuleChanged, error) {
 	return o.changeRule(ctx, who, r.RuleOptions, func(ctx context.Context, s *topology.State) (ruleChange, error) {
-		del := topology.RuleDel{Name: r.Name, Options: r.limits()}
+		del := topology.RuleDel{Name: r.Name, Options: r.limits(), Decline: s.Format >= topology.AutoRulesFormat}
 		if _, err := simulate(s, del); err != nil {
 			return ruleChange{}, err
 		}
@@ -290,17 +315,9 @@ func (c ruleChange) plan(s *topology.State, limits topology.JobOptions) *RulePla
 func (o *Ops) awaitRuleJob(ctx context.Context) *topology.State {
 	ctx, cancel := context.WithTimeout(ctx, o.cfg.AttachTimeout)
 	defer cancel()
-	changed, end := o.cfg.Store.Subscribe()
-	defer end()
-	for {
-		s := o.cfg.Store.State()
-		if j, ok := s.RuleJob(); !ok || j.State == topology.JobPaused || j.Reason != "" || j.Progress.ETA > int64(o.cfg.AttachTimeout.Seconds()) {
-			return s
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return s
-		}
-	}
+	s, _ := o.awaitState(ctx, func(s *topology.State) bool {
+		j, ok := s.RuleJob()
+		return !ok || j.State == topology.JobPaused || j.Reason != "" || j.Progress.ETA > int64(o.cfg.AttachTimeout.Seconds())
+	})
+	return s
 }

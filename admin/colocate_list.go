@@ -1,12 +1,16 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"codis/admin/internal/operation"
+	"codis/internal/usertext"
 	"codis/migrate"
 	"codis/migrate/keyspace"
 	"codis/raftstore/topology"
@@ -15,36 +19,46 @@ import (
 // Rule is a co-location rule and the size of its keys.
 type Rule struct {
 	operation.Named
-	Name     string       `json:"name"`
-	DB       *Database    `json:"db" doc:"Null for all databases"`
-	Prefixes List[string] `json:"prefixes" doc:"Empty for a whole database"`
-	Slot     SlotID       `json:"slot"`
-	Group    *GroupID     `json:"group" doc:"Owner of the slot"`
-	State    string       `json:"state" enum:"active,adding,deleting"`
-	Job      *uint64      `json:"job" doc:"The job that is adding or deleting the rule"`
-	Keys     *int64       `json:"keys" doc:"Estimated number of keys in the slot's group; null if its master cannot be read"`
-	Bytes    *int64       `json:"bytes" doc:"Estimated memory of these keys"`
+	Name      string       `json:"name"`
+	DB        *Database    `json:"db" doc:"Null for all databases"`
+	Prefixes  List[string] `json:"prefixes" doc:"Empty for a whole database"`
+	Slot      SlotID       `json:"slot"`
+	Group     *GroupID     `json:"group" doc:"Owner of the slot"`
+	State     string       `json:"state" enum:"active,adding,deleting"`
+	Job       *uint64      `json:"job" doc:"The job that is adding or deleting the rule"`
+	Keys      *int64       `json:"keys" doc:"Estimated number of keys in the slot's group; null if its master cannot be read"`
+	Bytes     *int64       `json:"bytes" doc:"Estimated memory of these keys"`
+	Automatic bool         `json:"automatic" doc:"Whether the leader added the rule for a client's request"`
+	Command   Text         `json:"command" doc:"The latest command that added or widened an automatic rule"`
+	Client    Text         `json:"client" doc:"The client that sent that command"`
 }
 
-func (o *Ops) rules(ctx context.Context, _ Caller, _ none) (list List[Rule], _ error) {
-	s := o.cfg.Store.State()
-	placement, index, homes := s.Placement(), map[*topology.Rule]int{}, map[int]bool{}
-	for i, r := range s.Rules {
-		index[&s.Rules[i]], homes[s.Slots[r.Slot].Group] = i+1, true
+// surveyByRule returns a survey of a group that counts keys by the index of their rule.
+func surveyByRule(s *topology.State, group int) keyspace.Survey {
+	placement, index := s.Placement(), map[*topology.Rule]int{}
+	for i := range s.Rules {
+		index[&s.Rules[i]] = i + 1
+	}
+	return keyspace.Survey{Target: masterOf(s, group), Memory: true, Owns: func(i int) bool { return i >= 0 }, Classify: func(db int, key []byte) int {
+		_, by := placement.Locate(db, key)
+		return index[by] - 1
+	}}
+}
+
+func (o *Ops) rules(ctx context.Context, who Caller, _ none) (list List[Rule], _ error) {
+	s, homes := o.cfg.Store.State(), map[int]bool{}
+	for _, r := range s.Rules {
+		homes[s.Slots[r.Slot].Group] = true
 	}
 	delete(homes, 0)
-	loads, _ := o.sample(ctx, sortedKeys(homes), func(group int) keyspace.Survey {
-		return keyspace.Survey{Target: masterOf(s, group), Memory: true, Owns: func(i int) bool { return i >= 0 }, Classify: func(db int, key []byte) int {
-			if _, by := placement.Locate(db, key); index[by] > 0 {
-				return index[by] - 1
-			}
-			return -1
-		}}
-	})
+	loads, _ := o.sample(ctx, sortedKeys(homes), func(group int) keyspace.Survey { return surveyByRule(s, group) })
 	job, _ := s.RuleJob()
 	for i, r := range s.Rules {
 		group := s.Slots[r.Slot].Group
 		rule := Rule{Name: r.Name, DB: (*Database)(r.DB), Prefixes: r.Prefixes, Slot: SlotID(r.Slot), Group: orNull(GroupID(group)), State: "active"}
+		if r.Auto != nil {
+			rule.Automatic, rule.Command, rule.Client, rule.Prefixes = true, Text(r.Auto.Command), Text(r.Auto.Client), visiblePrefixes(who, r)
+		}
 		if job.Rule == r.Name {
 			if rule.State, rule.Job = "adding", &job.ID; job.Kind == topology.JobDistribute {
 				rule.State = "deleting"
@@ -57,6 +71,17 @@ func (o *Ops) rules(ctx context.Context, _ Caller, _ none) (list List[Rule], _ e
 		list = append(list, rule)
 	}
 	return list, nil
+}
+
+// visiblePrefixes returns the prefixes of an automatic rule, which derive from key names, as the caller may see them.
+func visiblePrefixes(who Caller, r topology.Rule) []string {
+	prefixes := slices.Clone(r.Prefixes)
+	for i, p := range prefixes {
+		if !who.user.MayRead(strings.TrimSuffix(p, topology.Exact)) {
+			prefixes[i] = usertext.Hidden
+		}
+	}
+	return prefixes
 }
 
 type ruleLookup struct {
@@ -106,7 +131,7 @@ func (o *Ops) sample(ctx context.Context, groups []int, of func(group int) keysp
 	for _, group := range groups {
 		all.Go(func() {
 			survey := of(group)
-			survey.MaxKeys, survey.Until = o.cfg.CountLimit, time.Now().Add(o.cfg.CountTimeout/2)
+			survey.MaxKeys, survey.Until = cmp.Or(survey.MaxKeys, o.cfg.CountLimit), time.Now().Add(o.cfg.CountTimeout/2)
 			load, err := o.cfg.Redis.Measure(ctx, survey)
 			mu.Lock()
 			defer mu.Unlock()

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"codis/admin/internal/importer"
 	"codis/admin/internal/operation"
@@ -28,8 +29,12 @@ func importOperations() []Operation {
 	}}
 }
 
-func (o *Ops) export(context.Context, Caller, none) (Export, error) {
-	return importer.ExportOf(o.cfg.Store.State()), nil
+func (o *Ops) export(_ context.Context, who Caller, _ none) (Export, error) {
+	s := o.cfg.Store.State()
+	if !who.user.MayReadAll() && slices.ContainsFunc(s.Rules, func(r topology.Rule) bool { return r.Auto != nil }) {
+		return Export{}, operation.Refuse(CodeNoPerm, "use a user who may read all keys", "the export names keys in automatic co-location rules")
+	}
+	return importer.ExportOf(s), nil
 }
 
 // Document is the raw JSON input of an import. It may come from another version or from Codis 3.

@@ -21,7 +21,7 @@ func fsckOperations() []Operation {
 			"Exits with 0 if no problems remain, otherwise with 1.",
 		Examples: []string{"codis fsck"},
 	}, {
-		Name: "CODIS.FSCK", Sub: "REPAIR", Flag: true, HTTP: "repair POST /fsck/repair", Takes: TakesKeys, Do: operation.Change((*Ops).fsckRepair),
+		Name: "CODIS.FSCK", Sub: "REPAIR", Flag: true, HTTP: "repair POST /fsck/repair", Takes: TakesKeys, AwaitsRules: true, Do: operation.Change((*Ops).fsckRepair),
 		Help: "Delete reserved keys left by migrations or by another cluster",
 		About: "Fails while a job is unfinished. Orphans are keys in slots that another group owns. RESCUE never overwrites\n" +
 			"a key, is safe to repeat, and reports skipped keys. It moves some ten thousand keys per second and logs its\n" +

@@ -90,7 +90,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 		Warnings: Warnings(Observation{
 			State: state, Status: status, Servers: health, Prospects: o.failoverReadiness(state, health), PeerSecret: o.cfg.PeerSecret,
 			Held: o.holds.Observe(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: errorsByNode(o.cfg.TLSErrors),
-			ReloadErrors: errorsByNode(o.cfg.ReloadErrors), Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Nodes: o.nodeReports(), Certificates: o.certificates(status.ID), Secrets: o.secretObservation(), Now: now,
+			ReloadErrors: errorsByNode(o.cfg.ReloadErrors), Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Nodes: o.nodeReports(), Certificates: o.certificates(status.ID), Secrets: o.secretObservation(), Skew: o.skew.Load(), Now: now,
 		}),
 	}
 	v.Backup, v.Headroom = orNull(state.Backup), o.headroomOf(state, health)

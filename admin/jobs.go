@@ -73,6 +73,7 @@ type Job struct {
 	Moves         List[topology.SlotMove] `json:"moves"`
 	Batches       List[Batch]             `json:"batches" doc:"Batches in progress"`
 	Rule          string                  `json:"rule,omitempty" resp:"-" doc:"The co-location rule that is added or deleted; only its keys move, and the slots keep their owners"`
+	Automatic     bool                    `json:"automatic,omitempty" resp:"-" doc:"Whether the job is adding an automatic rule"`
 }
 
 // JobOptions holds a job's consent flag and rate limits.
@@ -135,6 +136,9 @@ func (o *Ops) jobView(j topology.Job) Job {
 	v := Job{ID: j.ID, Rule: j.Rule, Kind: string(j.Kind), State: string(j.State), SlotsTotal: p.SlotsTotal, SlotsDone: p.SlotsDone, Keys: p.Keys, Bytes: p.Bytes,
 		KeysPerSecond: int64(math.Round(p.KeysPerSecond)), Live: known, Reason: Text(j.Reason), Who: j.Who, CreatedAt: j.CreatedAt, EndedAt: orNull(j.EndedAt),
 		Options: JobOptions{Consent: j.Options.Consent, KeysPerSecond: j.Options.KeysPerSecond, BytesPerSecond: j.Options.BytesPerSecond}, Moves: j.Moves}
+	if auto, ok := o.cfg.Store.State().AutomaticJob(); ok {
+		v.Automatic = auto.ID == j.ID
+	}
 	if p.ETA >= 0 {
 		left := int64(p.KeysPerSecond * float64(p.ETA))
 		v.ETASeconds, v.KeysLeft = &p.ETA, &left

@@ -18,17 +18,17 @@ import (
 
 func migrateOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.MIGRATE", HTTP: "migrate POST /migrations", Takes: TakesKeys, Do: operation.Change((*Ops).migrate),
+		Name: "CODIS.MIGRATE", HTTP: "migrate POST /migrations", Takes: TakesKeys, AwaitsRules: true, Do: operation.Change((*Ops).migrate),
 		Help: "Migrate slots and their keys to a group",
 		About: "Starts a background job; the keys stay readable and writable. Slots that the group already owns are\n" +
 			"skipped. CODIS.JOBS shows the job, and CODIS.JOB pauses, resumes or cancels it.",
 		Examples: []string{"codis migrate 0 255 3 --dry-run", "codis migrate 0 255 3 --keys 5000", "codis job $(codis migrate 7 7 2 --json | jq .job) wait"},
 	}, {
-		Name: "CODIS.MIGRATE", Sub: "COUNT", Flag: true, HTTP: "migrate POST /migrations", Takes: TakesKeys, Do: operation.Change((*Ops).migrateCount),
+		Name: "CODIS.MIGRATE", Sub: "COUNT", Flag: true, HTTP: "migrate POST /migrations", Takes: TakesKeys, AwaitsRules: true, Do: operation.Change((*Ops).migrateCount),
 		Help:     "Migrate a group's N highest-numbered slots",
 		Examples: []string{"codis migrate --count 64 1 3"},
 	}, {
-		Name: "CODIS.REBALANCE", HTTP: "rebalance POST /rebalance", Takes: TakesKeys, Do: operation.Change((*Ops).rebalance),
+		Name: "CODIS.REBALANCE", HTTP: "rebalance POST /rebalance", Takes: TakesKeys, AwaitsRules: true, Do: operation.Change((*Ops).rebalance),
 		Help: "Rebalance slots across groups",
 		About: "Migrates as few slots as possible, and none if the cluster is balanced. Each group's share is\n" +
 			"proportional to its weight (default 1). Weight 0 drains a group.",
@@ -291,7 +291,7 @@ func masterOf(s *topology.State, group int) redis.Target {
 func (o *Ops) move(ctx context.Context, who Caller, p Preview, r MoveOptions, job topology.JobCreate, shares []Share, checks []migrate.Check) (Moved, error) {
 	job.Options = topology.JobOptions{KeysPerSecond: int64(r.KeysPerSecond), BytesPerSecond: int64(r.BytesPerSecond), Consent: r.Consent}
 	job.Options.Separate = r.Separate && o.cfg.Store.State().Format >= 6 // before state format 6, separating related keys never pauses a job
-	separated, err := o.separation(ctx, job, r.Separate)
+	separated, rules, err := o.separation(ctx, job, r.Separate)
 	checks = append(checks, separated...)
 	if p.DryRun {
 		checks = append(checks, o.preflight(ctx, job)...)
@@ -320,6 +320,11 @@ func (o *Ops) move(ctx context.Context, who Caller, p Preview, r MoveOptions, jo
 	}
 	if len(job.Moves) == 0 {
 		return Moved{JobMade: made}, nil
+	}
+	for _, add := range rules {
+		if err := o.propose(ctx, who, add); err != nil {
+			return Moved{}, err
+		}
 	}
 	out, err := o.cfg.Store.Propose(ctx, topology.Command{Who: who.Name, Body: job})
 	if err == nil {

@@ -19,14 +19,14 @@ type redactor struct {
 	args []string
 	// failed is set when redacting an error, whose message may quote only part of an argument.
 	failed bool
-	// rules are the co-location rules. Their prefixes are configuration, and so are visible to the read role.
+	// rules are the co-location rules. An operator's prefixes are configuration, and so are visible to the read role.
 	rules []topology.Rule
 }
 
 // visible reports whether the caller may read a key, or already knows its name.
 func (r redactor) visible(name string) bool {
 	return r.user.MayRead(name) || slices.ContainsFunc(r.args, func(arg string) bool { return arg == name || r.failed && strings.Contains(arg, name) }) ||
-		slices.ContainsFunc(r.rules, func(rule topology.Rule) bool { return slices.Contains(rule.Prefixes, name) })
+		slices.ContainsFunc(r.rules, func(rule topology.Rule) bool { return rule.Auto == nil && slices.Contains(rule.Prefixes, name) })
 }
 
 // apply returns a redacted copy of a handler's results.

@@ -14,7 +14,7 @@ import (
 
 func scaleOperations() []Operation {
 	return []Operation{{
-		Name: "CODIS.SCALE", HTTP: "scale POST /scale", Takes: TakesServers, Do: operation.Change((*Ops).scale),
+		Name: "CODIS.SCALE", HTTP: "scale POST /scale", Takes: TakesServers, AwaitsRules: true, Do: operation.Change((*Ops).scale),
 		Help: "Set the number of groups and replicas on managed servers",
 		About: "Starts or removes servers on the nodes that run with --servers, distributes the slots evenly, and spreads\n" +
 			"servers and masters across the nodes. Without options, it only spreads them. CODIS.SERVERS shows the progress.",
@@ -92,7 +92,7 @@ func (o *Ops) checkScale(ctx context.Context, v fleet.View, l topology.Layout) e
 		return err
 	}
 	job := topology.JobCreate{Kind: topology.JobRebalance, Moves: moves}
-	if _, err := o.separation(ctx, job, l.Task.Separate); err != nil || len(l.Task.Add) > 0 {
+	if _, _, err := o.separation(ctx, job, l.Task.Separate); err != nil || len(l.Task.Add) > 0 {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, o.cfg.PreflightTimeout)
@@ -147,6 +147,7 @@ func (o *Ops) FleetOperations() fleet.Operations {
 			return err
 		},
 		Rebalance: func(ctx context.Context, t topology.Task) (bool, error) {
+			defer o.suspendAutoRules(ctx)()
 			s := o.cfg.Store.State()
 			if s.Unassigned() > 0 {
 				_, err := o.assignAuto(ctx, who, none{})

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+	"sync"
 	"time"
 
 	"codis/admin/internal/operation"
@@ -42,7 +43,12 @@ func (o *Ops) ServeAs(ctx context.Context, who acl.Caller, args [][]byte) []byte
 func (o *Ops) ServeForwarded(ctx context.Context, caller string, args [][]byte) []byte {
 	who := newCaller(caller)
 	who.forwarded = true
-	reply := o.serve(ctx, who, args)
+	var reply []byte
+	if len(args) == 2 && string(args[0]) == demandCommand {
+		reply = o.serveForwardedDemand(ctx, args[1])
+	} else {
+		reply = o.serve(ctx, who, args)
+	}
 	out := resp.AppendInt(resp.AppendArray(nil, 2), int64(o.cfg.Store.State().Epoch))
 	return resp.AppendBulk(out, reply)
 }
@@ -152,6 +158,13 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
+	}
+	if op.AwaitsRules && (local == nil || !local.leaderless()) {
+		resume := sync.OnceFunc(o.suspendAutoRules(ctx))
+		defer resume()
+		if r, ok := request.(interface{ dry() bool }); ok && r.dry() {
+			resume()
+		}
 	}
 	before := o.cfg.Store.State().Epoch
 	result, err := op.Do.Run(ctx, o, who, request)

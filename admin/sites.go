@@ -29,7 +29,7 @@ func siteOperations() []Operation {
 			"The name none turns the standby off, and removes its managed replicas.",
 		Examples: []string{"codis site standby west", "codis site standby none"},
 	}, {
-		Name: "CODIS.SITE", Sub: "PROMOTE", HTTP: "promoteSite POST /sites/{name}/promote", Admin: true, Do: operation.Change((*Ops).sitePromote),
+		Name: "CODIS.SITE", Sub: "PROMOTE", HTTP: "promoteSite POST /sites/{name}/promote", Admin: true, AwaitsRules: true, Do: operation.Change((*Ops).sitePromote),
 		Help: "Make the standby site the primary site",
 		About: "The voters and masters move there without losing a write, and the sites swap their roles.\n" +
 			"FORCE is for a lost primary site: run it on a node of the standby site. It needs no quorum, and loses the\n" +

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"codis/admin/internal/operation"
@@ -64,19 +65,30 @@ func (o *Ops) forget(ctx context.Context, who Caller, _ none) (done Notes, _ err
 
 // separation returns a check for each set of keys that clients use together and that the job could place in different groups. If
 // the cluster already has several groups, only scripts and split transactions are affected, because other cross-slot commands
-// already fail. Unless permitted is set, it also returns an error that rejects the job.
-func (o *Ops) separation(ctx context.Context, job topology.JobCreate, permitted bool) (checks []migrate.Check, err error) {
-	state := o.cfg.Store.State()
-	if len(job.Moves) == 0 || state.SoleGroup(job.Moves...) != 0 {
-		return nil, nil
+// already fail. Unless permitted is set, it also returns an error that rejects the job. rules are the automatic rules that must
+// precede the job, and that the checks assume.
+func (o *Ops) separation(ctx context.Context, job topology.JobCreate, permitted bool) (checks []migrate.Check, rules []topology.RuleAdd, err error) {
+	if len(job.Moves) == 0 || o.cfg.Store.State().SoleGroup(job.Moves...) != 0 {
+		return nil, nil, nil
 	}
-	var texts []string
-	for _, s := range o.suggestions(ctx) {
+	state, record := o.record(ctx)
+	var texts, reasons []string
+	if state.AutoRules() && state.SoleGroup() != 0 && !permitted {
+		rules, state, reasons = o.recordedRules(ctx, state, record)
+	}
+	for _, s := range affinity.Suggest(state, record) {
 		if s.Unnoticed() || state.SoleGroup() != 0 {
 			texts = append(texts, s.String())
 		}
 	}
-	return separationChecks(texts, permitted)
+	if texts != nil && reasons != nil {
+		texts = slices.Insert(texts, 0, "no automatic rule, because "+strings.Join(reasons, ", and "))
+	}
+	checks, err = separationChecks(texts, permitted)
+	for _, add := range rules {
+		checks = append(checks, migrate.Check{Name: "colocation", Result: migrate.ResultWarn, Text: "an automatic rule keeps together " + affinity.Describe(add.Rule)})
+	}
+	return checks, rules, err
 }
 
 // ruleSeparation is like separation, for the deletion of a rule. Nothing is separated while one group owns all slots.

@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"context"
+	"encoding/json"
 	"maps"
 	"slices"
 	"sync"
@@ -20,6 +21,13 @@ type indexKey struct {
 	job      uint64
 	group    int
 	promoted uint64 // identifies the group's master
+	rules    string // determine the slots of the keys
+}
+
+// rulesOf returns a comparable form of the co-location rules.
+func rulesOf(s *topology.State) string {
+	text, _ := json.Marshal(s.Rules) // cannot fail
+	return string(text)
 }
 
 type sourceIndex struct {
@@ -29,7 +37,7 @@ type sourceIndex struct {
 
 // index returns the index for a batch, and replaces one that has failed.
 func (b *batch) index(ctx context.Context, s *topology.State) (*keyindex.Index, error) {
-	key := indexKey{b.job, b.from, s.Groups[b.from].Promoted}
+	key := indexKey{b.job, b.from, s.Groups[b.from].Promoted, rulesOf(s)}
 	x, err := b.indexes.use(key, b.epoch, nil)
 	if x != nil {
 		return x, nil
@@ -89,7 +97,7 @@ func (all *indexes) prune(s *topology.State) {
 		for _, b := range j.Batches {
 			moves = append(moves, b.Ranges...)
 		}
-		if s.Groups[key.group].Promoted == key.promoted && slices.ContainsFunc(moves, func(m topology.SlotMove) bool { return m.From == key.group }) {
+		if s.Groups[key.group].Promoted == key.promoted && key.rules == rulesOf(s) && slices.ContainsFunc(moves, func(m topology.SlotMove) bool { return m.From == key.group }) {
 			return false
 		}
 		x.Close()

@@ -73,6 +73,7 @@ type Controller struct {
 	log   *slog.Logger
 
 	moved moved
+	yield yield
 
 	mu       sync.Mutex
 	progress map[uint64]*jobProgress // by job
@@ -87,7 +88,7 @@ func New(cfg Config) (*Controller, error) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	return &Controller{
-		cfg: cfg, store: cfg.Store, log: cfg.Logger.With("component", "migrate"), progress: map[uint64]*jobProgress{},
+		cfg: cfg, store: cfg.Store, log: cfg.Logger.With("component", "migrate"), progress: map[uint64]*jobProgress{}, yield: yield{ended: make(chan struct{}, 1)},
 	}, nil
 }
 
@@ -104,7 +105,7 @@ func (c *Controller) Run(ctx context.Context) {
 	var report sync.WaitGroup
 	defer report.Wait()
 	report.Go(func() { r.report(ctx) })
-	r.tasks.Run(ctx, r.start, changed)
+	r.tasks.Run(ctx, r.start, changed, c.yield.ended)
 }
 
 // propose submits a state change and returns its epoch. A rejected command is returned as an error.

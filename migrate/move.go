@@ -95,6 +95,13 @@ func (b *batch) execute(ctx context.Context, s *topology.State, unfollowed bool)
 			masters == [2]uint64{s.Groups[b.from].Promoted, s.Groups[b.to].Promoted}
 	})
 	defer stop()
+	if s.Jobs[b.job].Rule == "" {
+		if !b.c.store.State().SameRules(s) { // an automatic rule was added while the batch was being prepared
+			return tasks.ErrStale
+		}
+		before, stop = b.c.yield.interruptible(before)
+		defer stop()
+	}
 	name, release := b.newName()
 	defer release()
 	if s.Jobs[b.job].Rule != "" {

@@ -52,6 +52,8 @@ type observation struct {
 	perSlot, slotBytes map[int]float64
 	// maxSlots limits the batch size for a pair of groups, if it has an entry.
 	maxSlots map[[2]int]int
+	// yielding is set while migrations of slots must start no batch.
+	yielding bool
 }
 
 // These constants limit the size of a batch, and thus the work lost to a failure or leader change. Under a rate limit, a batch is
@@ -81,6 +83,7 @@ func plan(s *topology.State, o observation) []task {
 		join(key.from, key.to)
 	}
 	var moves []task
+	_, ruleJob := s.RuleJob()
 	for _, j := range slices.SortedFunc(maps.Values(s.Jobs), func(a, b topology.Job) int { return cmp.Compare(a.ID, b.ID) }) {
 		for _, b := range j.Batches {
 			from, to := b.Pair()
@@ -89,7 +92,7 @@ func plan(s *topology.State, o observation) []task {
 				tasks = append(tasks, task{taskKey: key, moves: b.Ranges})
 			}
 		}
-		if j.State != topology.JobRunning || s.Format < minFormat {
+		if j.State != topology.JobRunning || s.Format < minFormat || j.Rule == "" && (ruleJob || o.yielding) {
 			continue
 		}
 		for _, m := range s.Pending(j) {
@@ -102,7 +105,7 @@ func plan(s *topology.State, o observation) []task {
 	// A migration that keeps failing yields to the others.
 	slices.SortStableFunc(moves, func(a, b task) int { return cmp.Compare(o.failed[a.taskKey], o.failed[b.taskKey]) })
 	limit := s.Settings.Int("migrate-parallel")
-	if _, ok := s.RuleJob(); ok {
+	if ruleJob {
 		limit = 1 // rule jobs run one batch at a time (SAFETY C1)
 	}
 	for _, t := range moves {

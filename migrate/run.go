@@ -56,7 +56,7 @@ func (r *run) start(ctx context.Context) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.forget(state)
-	seen := observation{active: r.tasks.Active(), failed: r.failed, perSlot: r.perSlot, maxSlots: r.maxSlots}
+	seen := observation{active: r.tasks.Active(), failed: r.failed, perSlot: r.perSlot, maxSlots: r.maxSlots, yielding: r.c.yield.current().Err() != nil}
 	planned := plan(state, seen)
 	r.c.explain(planned, seen, waits(state, seen, planned))
 	for _, t := range planned {

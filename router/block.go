@@ -79,7 +79,9 @@ func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken
 		timeout, refusal = w.parse(args, keys)
 	}
 	if refusal == nil {
-		refusal = w.checkKeys(args, keys)
+		if err := w.checkKeys(args, keys); err != nil {
+			return s.failOrWait(cmd, err)
+		}
 	}
 	if limit := l.table.Limits.BlockedKeys; refusal == nil && bl.entries+len(keys) > l.share(limit) {
 		refusal = resp.AppendError(nil, fmt.Sprintf("ERR this node has reached its limit of %d keys in blocking commands, see CODIS.CONFIG GET blocked-max-keys", limit))
@@ -135,18 +137,15 @@ func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken
 func (w *blocked) moves() bool { return w.cmd.Name == "blmove" || w.cmd.Name == "brpoplpush" }
 
 // checkKeys rejects reserved keys, and keys in different slots if a single command must pop from all of them.
-func (w *blocked) checkKeys(args [][]byte, keys []int) (refusal []byte) {
-	r, err := affinity.Request{DB: w.s.db, Cmd: w.cmd, Args: args, Keys: keys}, error(nil)
+func (w *blocked) checkKeys(args [][]byte, keys []int) (err error) {
+	r := affinity.Request{DB: w.s.db, Cmd: w.cmd, Args: args, Keys: keys}
 	if len(w.takes) == len(keys) {
 		_, err = w.s.l.locator.locate(&r)
 	} else {
 		w.joint = &affinity.Request{DB: r.DB, Cmd: r.Cmd, Args: cloneArgs(args), Keys: slices.Clone(keys)}
-		w.jointSlot, err = w.s.l.locator.admit(&r)
+		w.jointSlot, err = w.s.l.locator.admit(w.s, &r)
 	}
-	if err != nil {
-		return resp.AppendError(nil, w.s.login.redact(err))
-	}
-	return nil
+	return err
 }
 
 // parse returns the client's timeout and builds the non-blocking commands.

@@ -223,7 +223,7 @@ func (bl *blocker) relocate() {
 	for _, s := range l.sessions {
 		if w := s.blocked; w != nil && w.joint != nil {
 			var err error
-			if w.jointSlot, err = l.locator.admit(w.joint); err != nil {
+			if w.jointSlot, err = l.locator.admit(s, w.joint); err != nil {
 				w.jointSlot = everySlot // everySlot has no route, which stops further pops
 				l.post(func() { w.end(resp.AppendError(nil, s.login.redact(err))) })
 			}

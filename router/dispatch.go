@@ -45,6 +45,9 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 	if s.l.r.monitors.Active() && (s.waitsSince == 0 || !s.shown) {
 		s.l.showRequest(s, cmd, args)
 	}
+	if w := s.txn.watch; w != nil && w.parked != nil && !s.txn.unpark(s) {
+		return false
+	}
 	if s.txn.active() && s.txn.queue(s, cmd, args, frame) {
 		return true
 	}
@@ -144,9 +147,14 @@ func (s *session) admin(args [][]byte) {
 
 // operate runs an admin command. It returns only after all loops have adopted the resulting state.
 func (r *Router) operate(ctx context.Context, who acl.Caller, args [][]byte) []byte {
-	reply := r.admin.ServeAs(ctx, who, args)
+	defer r.adoptNewest(ctx)
+	return r.admin.ServeAs(ctx, who, args)
+}
+
+// adoptNewest returns once all loops have adopted the node's newest state.
+func (r *Router) adoptNewest(ctx context.Context) {
 	if r.cfg.State == nil {
-		return reply
+		return
 	}
 	newest := r.cfg.State()
 	r.mu.Lock()
@@ -156,7 +164,6 @@ func (r *Router) operate(ctx context.Context, who acl.Caller, args [][]byte) []b
 		r.SetState(newest)
 	}
 	_ = r.eachLoop(ctx, func(*loop) {})
-	return reply
 }
 
 // startWork starts the session's background command once all earlier requests have completed.
@@ -199,10 +206,9 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 		slot = l.table.Placement.Slot(s.db, key) // fast path; excludes the generic family, which has MOVE, DUMP and RESTORE
 	} else {
 		var err error
-		switch slot, err = l.locator.admit(&affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys}); {
+		switch slot, err = l.locator.admit(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys}); {
 		case err != nil:
-			s.fail(cmd, err)
-			return true
+			return s.failOrWait(cmd, err)
 		case !s.permitted(cmd):
 			return true
 		case slot == noSlot:
@@ -250,7 +256,7 @@ func (s *session) forwardKeyed(cmd *command.Command, args [][]byte, slot int, sr
 	}
 	if cmd.Flags.Has(command.FlagLearned) && q != nil {
 		if b, err := s.connection(srv, cmd); err == nil {
-			s.l.scriptSampler.sampleModule(b, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: s.l.keys})
+			s.l.scriptSampler.sampleModule(s, b, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: s.l.keys})
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"codis/migrate/fence"
@@ -57,7 +58,7 @@ func (lc *locator) locate(r *affinity.Request) (int, error) {
 }
 
 // admit is like locate for a request that must run on one server.
-func (lc *locator) admit(r *affinity.Request) (int, error) {
+func (lc *locator) admit(s *session, r *affinity.Request) (int, error) {
 	slot, err := lc.locate(r)
 	if slot != everySlot {
 		if err == nil && slot != noSlot {
@@ -70,7 +71,7 @@ func (lc *locator) admit(r *affinity.Request) (int, error) {
 	if len(r.Keys) == 0 {
 		refusal = errWholeDatabase
 	}
-	return slot, lc.span(affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(make([]affinity.Key, 0, 16))}, cmp.Or(refusal, errCrossSlot))
+	return slot, lc.span(s, affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(make([]affinity.Key, 0, 16))}, cmp.Or(refusal, errCrossSlot))
 }
 
 // admitRuled records whether a request depends on co-location rules. Scripts under a database rule are not sampled, so they are
@@ -84,13 +85,23 @@ func (lc *locator) admitRuled(r *affinity.Request, slot int) {
 	}
 }
 
-// span records a cross-slot use of keys. It returns nil if one group owns all slots, and otherwise the refusal with a suggested
-// fix.
-func (lc *locator) span(use affinity.Use, refusal error) error {
-	recorder := lc.l.r.affinities
-	if recorder.Observe(use); lc.l.table.OneGroup {
+// span handles a cross-slot use of keys. It returns nil if one group owns all slots, a *crossSlot if the leader can add a rule, and
+// otherwise the refusal with a suggested fix.
+func (lc *locator) span(s *session, use affinity.Use, refusal error) error {
+	switch {
+	case lc.l.table.OneGroup:
+		lc.l.r.affinities.ObserveWithin(use, s.login.account)
 		return nil
+	case lc.l.r.automatic():
+		return &crossSlot{refusal, affinity.Use{Kind: topology.AffinityCommand, Keys: slices.Clone(use.Keys)}}
 	}
+	return lc.refuse(use, refusal)
+}
+
+// refuse records a cross-slot use of keys, and returns the refusal with a suggested fix.
+func (lc *locator) refuse(use affinity.Use, refusal error) error {
+	recorder := lc.l.r.affinities
+	recorder.Observe(use)
 	if advice := recorder.Advice(use); advice != "" {
 		return fmt.Errorf("%w, or run %s", refusal, advice)
 	}

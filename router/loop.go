@@ -76,14 +76,15 @@ type loop struct {
 	slowerThan int64
 
 	// Per-feature state. Features use sessions and backends only through operations.go.
-	locator  locator
-	blocker  blocker
-	pubsub   pubsub
-	tracker  tracker
-	splitter splitter
-	scripts  scriptLoader
-	hot      *hotCache
-	writes   *hotkeys.WriteCounts
+	locator   locator
+	colocator colocator
+	blocker   blocker
+	pubsub    pubsub
+	tracker   tracker
+	splitter  splitter
+	scripts   scriptLoader
+	hot       *hotCache
+	writes    *hotkeys.WriteCounts
 
 	scriptGuard   scriptGuard
 	scriptSampler scriptSampler
@@ -113,7 +114,7 @@ func newLoop(r *Router, index int) (*loop, error) {
 
 func (l *loop) initFeatures() {
 	l.blocker.l, l.pubsub.l, l.tracker.l, l.splitter.l, l.scripts.l = l, l, l, l, l
-	l.pauses.l, l.closer.l, l.memory.l, l.locator.l = l, l, l, l
+	l.pauses.l, l.closer.l, l.memory.l, l.locator.l, l.colocator.l = l, l, l, l, l
 	l.tracker.broadcast.l = l
 	l.scriptGuard.l, l.scriptSampler.l, l.watchGate.l = l, l, l
 	l.splitter.picked = make(map[int]picked)

@@ -15,7 +15,7 @@ const maxModuleArgs, maxModuleArg = 16, 512
 // sampleModule detects undeclared keys in a command that was learned from a server. An argument counts as a key if it names one of
 // the same type as the command's first key. The check is sent on b after the command, so it also sees keys that the command
 // creates.
-func (sa *scriptSampler) sampleModule(b *backend, r *affinity.Request) {
+func (sa *scriptSampler) sampleModule(s *session, b *backend, r *affinity.Request) {
 	l := sa.l
 	if _, whole := l.table.Placement.DatabaseSlot(r.DB); whole || !l.table.Limits.SampleScripts || len(r.Keys) == 0 || len(r.Args) == 1+len(r.Keys) || r.DB != b.key.db() {
 		return
@@ -33,6 +33,7 @@ func (sa *scriptSampler) sampleModule(b *backend, r *affinity.Request) {
 	}
 	run, db, exists := affinity.NewScriptRun(l.table.Placement, r), r.DB, command.Lookup([]byte("exists"))
 	var own string
+	finish := sa.finisher(s, r.Cmd)
 	for i, name := range names {
 		name = bytes.Clone(name)
 		b.request(resp.AppendCommand(nil, []byte("TYPE"), name), func(reply []byte) {
@@ -42,7 +43,7 @@ func (sa *scriptSampler) sampleModule(b *backend, r *affinity.Request) {
 				run.Access(&affinity.Request{DB: db, Cmd: exists, Args: [][]byte{nil, name}, Keys: []int{1}})
 			}
 			if i == len(names)-1 {
-				l.r.affinities.Finish(run, true)
+				finish(run, true)
 			}
 		})
 	}

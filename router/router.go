@@ -105,6 +105,9 @@ type Config struct {
 	State func() *topology.State
 	// Propose changes the replicated state, to record flushes and which keys are used together. It may be nil.
 	Propose func(context.Context, topology.Command) (topology.Outcome, error)
+	// Colocate returns once the leader has put the keys of a demand in one slot, or with the reason why it will not. It returns
+	// context.DeadlineExceeded if that takes long. If it is nil, cross-slot requests are refused.
+	Colocate func(context.Context, affinity.Demand) error
 	// AskNodes sends a query to the Answer method of all other nodes' routers, and yields the replies as they arrive. It must be
 	// safe for concurrent use. It is nil if there are no other nodes.
 	AskNodes func(ctx context.Context, query ...string) iter.Seq[[]byte]

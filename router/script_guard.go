@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"strings"
 
 	"codis/raftstore/topology"
 	"codis/router/acl"
@@ -77,6 +78,9 @@ func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *a
 	if r.Cmd.Flags.Has(command.FlagScript) && !l.scripts.find(s, b, r.Args[1]) {
 		return nil, false, false
 	}
+	if ready, taken := l.scriptSampler.rehearse(s, b, cmd, r); !ready {
+		return nil, false, taken
+	}
 	caller := cmp.Or(s.login.account, acl.Unrestricted)
 	if limits.Flush && limits.DumpRestore && !limits.ConfineScripts && caller.Free() {
 		return nil, true, false
@@ -126,7 +130,12 @@ func slotRules(caller *acl.User, p *topology.Placement, r *affinity.Request) []s
 		} else if rule != last {
 			last = rule
 			for _, prefix := range rule.Prefixes {
-				globs = append(globs, acl.EscapeGlob(prefix)+"*", "*{"+acl.EscapeGlob(prefix)+"*}*")
+				key, exact := strings.CutSuffix(prefix, topology.Exact)
+				glob := acl.EscapeGlob(key)
+				if !exact {
+					glob += "*"
+				}
+				globs = append(globs, glob, "*{"+glob+"}*")
 			}
 		}
 	}

@@ -114,13 +114,16 @@ func (sa *scriptSampler) monitor(s *session, srv *server, r *affinity.Request, s
 	l, script, size := sa.l, r.Script(), callSize(r)
 	if step := "monitor " + script.Name; size <= maxMonitoredBytes && schedule.quickBytes >= 0 && !s.hasDone(step) {
 		resume, name, quick := s.awaitStep(step), string(r.Args[1]), size <= schedule.quickBytes
+		finish := sa.finisher(s, r.Cmd)
 		l.r.spawn(func(ctx context.Context) {
 			waiting, start := context.WithTimeout(ctx, monitorDelay)
 			defer start()
 			var resumed sync.WaitGroup
 			resumed.Go(func() { <-waiting.Done(); l.post(resume) })
 			defer resumed.Wait()
-			err := l.r.monitorFunction(ctx, srv.Target, name, quick, start)
+			err := l.r.monitorFunction(ctx, srv.Target, name, quick, start, func(run *affinity.ScriptRun, complete bool) {
+				l.post(func() { finish(run, complete) })
+			})
 			if refusal := new(*resp.ServerError); errors.As(err, refusal) {
 				l.post(func() {
 					l.warn("cannot check which keys functions access; allow MONITOR on the server, or set script-keys allow", "error", err)
@@ -150,9 +153,9 @@ func (sa *scriptSampler) monitor(s *session, srv *server, r *affinity.Request, s
 	}}, true
 }
 
-// monitorFunction monitors a server until it has run a function, and records its undeclared keys. It calls start once
+// monitorFunction monitors a server until it has run a function, and passes its keys to finish. It calls start once
 // MONITOR is active.
-func (r *Router) monitorFunction(ctx context.Context, at routing.Target, name string, quick bool, start func()) error {
+func (r *Router) monitorFunction(ctx context.Context, at routing.Target, name string, quick bool, start func(), finish func(*affinity.ScriptRun, bool)) error {
 	ctx, cancel := context.WithTimeout(ctx, monitorTimeout)
 	defer cancel()
 	client, err := r.dialTool(ctx, at, 0)
@@ -187,7 +190,7 @@ func (r *Router) monitorFunction(ctx context.Context, at routing.Target, name st
 		}
 		line, ok := affinity.ParseLine(reply.Text())
 		if run != nil && (err != nil || line.Client != affinity.ScriptClient) {
-			r.affinities.Finish(run, err == nil)
+			finish(run, err == nil)
 			run = nil
 		}
 		if err != nil || !ok { // the reply to RESET

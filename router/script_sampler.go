@@ -67,6 +67,8 @@ type sampleSchedule struct {
 	compiled scripts.Compiled
 	// quickBytes is the size of the largest call of a function that was quick, or -1 after a slow one.
 	quickBytes int
+	// slow is set after a slow rehearsal.
+	slow bool
 }
 
 // start returns the rewrite that samples a script call, or nil if it is sent unchanged. If ready is false, the session is paused.
@@ -76,10 +78,10 @@ func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *
 		return nil, true
 	}
 	schedule := sa.scheduleOf(r, r.Args[1])
-	switch _, whole := l.table.Placement.DatabaseSlot(r.DB); {
+	switch {
 	case !sa.clearOfMonitors(s, r, schedule):
 		return nil, false
-	case l.now < schedule.next || sa.isConfined(r, schedule) || whole && !schedule.selects:
+	case !sa.due(r, schedule):
 		return nil, true
 	case !sa.affords(schedule):
 		return sa.skip(r, schedule), true
@@ -87,6 +89,12 @@ func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *
 		return sa.probe(s, b, r, schedule)
 	}
 	return sa.monitor(s, b.srv, r, schedule)
+}
+
+// due reports whether a call should be sampled.
+func (sa *scriptSampler) due(r *affinity.Request, schedule *sampleSchedule) bool {
+	_, whole := sa.l.table.Placement.DatabaseSlot(r.DB)
+	return sa.l.now >= schedule.next && !sa.isConfined(r, schedule) && (!whole || schedule.selects)
 }
 
 // scheduleOf returns a call's sampling schedule. Calls are scheduled separately by argument count, which often selects a branch of
@@ -181,13 +189,17 @@ func (sa *scriptSampler) probeOf(key probeKey, text []byte) *scripts.Probe {
 	return probe
 }
 
+// probeLimit returns the maximum size of a probe on the session's current connection.
+func (s *session) probeLimit() int {
+	if s.path.large {
+		return maxProbeBytes
+	}
+	return largeRequest + probeMargin
+}
+
 // probe samples EVAL or EVALSHA.
 func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, schedule *sampleSchedule) (_ *rewrite, ready bool) {
-	l, text := sa.l, sa.textOf(r)
-	limit := largeRequest + probeMargin
-	if s.path.large {
-		limit = maxProbeBytes
-	}
+	l, text, limit := sa.l, sa.textOf(r), s.probeLimit()
 	if text == nil || 2*len(text) > limit || len(l.current)+len(s.txn.frames()) > maxProbeBytes {
 		return sa.skip(r, schedule), true
 	}
@@ -215,12 +227,12 @@ func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, sche
 	if schedule.taken > 1 { // cache the script as EVAL would; skip the first call, since it may be a one-off and loaded scripts are never evicted
 		l.scripts.ensureLoaded(b, []byte(script.Name))
 	}
-	null := s.protocol.AppendAs(nil, resp.AppendNull(nil))
+	null, finish := s.protocol.AppendAs(nil, resp.AppendNull(nil)), sa.finisher(s, r.Cmd)
 	return &rewrite{load, frame, func(reply []byte) []byte {
 		reply, report := probe.Unwrap(reply, null)
 		if report != nil {
 			run.AccessAll(sa.catalog, report.Commands)
-			l.r.affinities.Finish(run, !report.Partial)
+			finish(run, !report.Partial)
 		} else if !wasRejected(reply) {
 			l.r.affinities.Ran(script, false)
 		}

@@ -112,6 +112,8 @@ type session struct {
 	shown bool
 	// stepsDone lists the preparatory steps completed for the paused request.
 	stepsDone []string
+	// rehearsalFailure, if not nil, is the reply to the paused script call.
+	rehearsalFailure []byte
 	// blocked is non-nil during a blocking command.
 	blocked *blocked
 	writes  writeSet

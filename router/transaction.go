@@ -81,14 +81,15 @@ func (t *txState) deny(s *session, cmd *command.Command, refusal string) string 
 
 // transaction holds the commands queued since MULTI.
 type transaction struct {
+	owner *session
 	// failed is set if a command was rejected, which aborts EXEC.
 	failed bool
 	// slot is the slot of the latest queued or watched key, or noSlot. If the keys span slots, slot is everySlot when one group
 	// owns all slots, and split is set otherwise.
 	slot  int
 	split bool
-	// layout is the layout that the slots were computed for. separated is the error to return if a newer layout puts the keys in
-	// different slots.
+	// layout is the layout that the slots were computed for. separated is set if the keys are in different slots, and are
+	// either waiting for a rule or were separated by a newer layout.
 	layout    routing.Layout
 	separated error
 	// db is the database that the commands so far have selected.
@@ -139,7 +140,7 @@ func (t *txState) multi(s *session, cmd *command.Command) {
 		s.respond(cmd, []byte(nestedText))
 		return
 	}
-	t.open = &transaction{slot: t.watchedSlot(s.l), layout: s.l.table.Layout, db: s.db, user: s.login.account}
+	t.open = &transaction{owner: s, slot: t.watchedSlot(s.l), layout: s.l.table.Layout, db: s.db, user: s.login.account}
 	s.respond(cmd, []byte(okText))
 }
 
@@ -177,7 +178,7 @@ func (t *txState) queue(s *session, cmd *command.Command, args [][]byte, frame [
 		tx.failed = true
 		return true
 	}
-	t.relocate(s.l)
+	t.relocate(s)
 	slot, refusal := t.check(s, cmd, args)
 	if limit := s.l.table.Limits.QueuedCommands; len(tx.commands) >= limit {
 		refusal = resp.AppendError(nil, fmt.Sprintf("ERR a transaction may have at most %d commands, see CODIS.CONFIG GET transaction-max-commands", limit))
@@ -249,9 +250,11 @@ func (t *txState) check(s *session, cmd *command.Command, args [][]byte) (slot i
 	keys, err := cmd.AppendKeys(s.l.keys[:0], args)
 	s.l.keys = keys[:0]
 	if err == nil {
-		slot, err = t.place(s.l, &affinity.Request{DB: t.open.db, Cmd: cmd, Args: args, Keys: keys})
+		slot, err = t.place(s, &affinity.Request{DB: t.open.db, Cmd: cmd, Args: args, Keys: keys})
 	}
-	if err != nil {
+	if _, waits := errors.AsType[*crossSlot](err); waits {
+		t.open.separated = err
+	} else if err != nil {
 		return 0, resp.AppendError(nil, s.login.redact(err))
 	}
 	return slot, nil
@@ -265,7 +268,9 @@ func notInTransaction(name string) string {
 func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	tx := t.open
 	t.recheckPermissions(s)
-	t.relocate(s.l)
+	if t.relocate(s); tx != nil && tx.separated != nil {
+		t.placeAll(s) // the error may refer to the arguments of an earlier request
+	}
 	switch {
 	case tx == nil:
 		s.respond(cmd, []byte(noMultiText))
@@ -279,8 +284,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 		s.respond(cmd, s.nullArray())
 		return true
 	case tx.separated != nil:
-		s.respond(cmd, resp.AppendError(nil, t.deny(s, cmd, s.login.redact(tx.separated))))
-		return true
+		return t.awaitRule(s, cmd)
 	case !t.awaitInfo(s):
 		return false
 	case tx.split:
@@ -307,7 +311,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 		all[i] = i
 	}
 	q := s.newRequest(cmd)
-	if t.record(s.l); tx.slot == everySlot && t.watch != nil {
+	if t.record(s); tx.slot == everySlot && t.watch != nil {
 		s.l.enter(q, t.watch.slot)
 	}
 	finish := t.finishExec(s, q)
@@ -444,7 +448,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		if cmd := tx.commands[i].cmd; cmd.Flags.Has(command.FlagFlush) {
 			b.relabel()
 		} else if cmd.Flags.Has(command.FlagLearned) {
-			l.scriptSampler.sampleModule(b, tx.request(i))
+			l.scriptSampler.sampleModule(tx.owner, b, tx.request(i))
 		}
 	}
 }
@@ -467,7 +471,7 @@ func (t *txState) recheckPermissions(s *session) {
 		return
 	}
 	tx.user, tx.db = s.login.account, s.db
-	defer t.placeAll(s.l)
+	defer t.placeAll(s)
 	scanner := queueScanner()
 	for i := range tx.commands {
 		if n, err := scanner.Next(tx.frame(i)); n == 0 || err != nil {

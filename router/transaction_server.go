@@ -34,7 +34,7 @@ func needsNode(cmd *command.Command) bool {
 }
 
 // locateDatabase returns the slot of a command for which needsDatabase is true.
-func (lc *locator) locateDatabase(r *affinity.Request) (int, error) {
+func (lc *locator) locateDatabase(s *session, r *affinity.Request) (int, error) {
 	refusal, use := errors.New(notInTransaction(r.Cmd.Name)), affinity.Use{Kind: topology.AffinityCommand, Keys: []affinity.Key{{DB: r.DB}}}
 	switch slot, whole := lc.l.table.Placement.DatabaseSlot(r.DB); {
 	case r.Cmd.Name == "flushall" && lc.l.table.OneGroup:
@@ -45,7 +45,7 @@ func (lc *locator) locateDatabase(r *affinity.Request) (int, error) {
 		lc.recordRuled(use)
 		return slot, nil
 	}
-	return everySlot, lc.span(use, fmt.Errorf("%w on several groups: use a single group", refusal))
+	return everySlot, lc.span(s, use, fmt.Errorf("%w on several groups: use a single group", refusal))
 }
 
 // awaitInfo reports whether the queued INFO commands have their replies. They describe the node just before EXEC.

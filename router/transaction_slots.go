@@ -1,24 +1,27 @@
 package router
 
 import (
+	"errors"
 	"slices"
 
 	"codis/raftstore/topology"
 	"codis/router/affinity"
 	"codis/router/command"
+	"codis/router/resp"
 )
 
 // place adds a command's keys to the transaction, and returns their slot.
-func (t *txState) place(l *loop, r *affinity.Request) (int, error) {
+func (t *txState) place(s *session, r *affinity.Request) (int, error) {
+	l := s.l
 	tx, splits := t.open, l.table.Limits.SplitTransactions
 	slot, err := l.locator.locate(r)
 	if slot == noSlot && needsDatabase(r.Cmd) {
-		slot, err = l.locator.locateDatabase(r)
+		slot, err = l.locator.locateDatabase(s, r)
 	} else if slot == everySlot && r.Cmd.Policy != command.PolicySplit {
-		if !l.table.OneGroup {
+		if !l.table.OneGroup && !l.r.automatic() {
 			t.recordRefused(l, r)
 		}
-		_, err = l.locator.admit(r)
+		_, err = l.locator.admit(s, r)
 	}
 	if err != nil || slot == noSlot {
 		return slot, err
@@ -26,16 +29,39 @@ func (t *txState) place(l *loop, r *affinity.Request) (int, error) {
 	switch joined := affinity.Join(tx.slot, slot); {
 	case joined != everySlot || l.table.OneGroup:
 		tx.slot = joined
+	case !splits && l.r.automatic():
+		return slot, &crossSlot{error: errCrossSlot} // see awaitRule
 	case !splits:
 		observed := t.observe(refusalContext)
 		observed.Add(r)
-		return 0, l.locator.span(observed.Use(), errCrossSlot)
+		return 0, l.locator.refuse(observed.Use(), errCrossSlot)
 	case slot == everySlot:
 		tx.split, tx.slot = true, l.table.Placement.Slot(r.DB, r.Args[r.Keys[0]])
 	default:
 		tx.split, tx.slot = true, slot
 	}
 	return slot, nil
+}
+
+// awaitRule handles EXEC for a transaction whose keys are in several slots. It waits for one rule for all of them, or discards the
+// transaction.
+func (t *txState) awaitRule(s *session, cmd *command.Command) (taken bool) {
+	err := t.open.separated
+	if spans, ok := errors.AsType[*crossSlot](err); ok && !s.l.table.Limits.SplitTransactions {
+		use := t.observe(len(t.open.commands)).Use()
+		use.Keys = append(use.Keys, spans.use.Keys...)
+		err = &crossSlot{spans.error, use}
+	}
+	switch err = s.l.colocator.resolve(s, cmd, err); {
+	case err == nil:
+		return false
+	case errors.Is(err, errRulePending):
+		t.reset(s)
+		s.fail(cmd, err)
+	default:
+		s.respond(cmd, resp.AppendError(nil, t.deny(s, cmd, s.login.redact(err))))
+	}
+	return true
 }
 
 // refusalContext is the maximum number of rejected cross-slot commands that are recorded per transaction.
@@ -66,11 +92,12 @@ func (t *txState) observe(n int) *affinity.Transaction {
 }
 
 // record notes the keys of a transaction that is being sent, if they span slots or depend on a co-location rule.
-func (t *txState) record(l *loop) {
+func (t *txState) record(s *session) {
+	l := s.l
 	switch tx := t.open; {
 	case tx.split || tx.slot == everySlot:
 		if use := t.observe(len(tx.commands)).Use(); use.Slot(l.table.Placement) == everySlot {
-			l.r.affinities.Observe(use)
+			l.r.affinities.ObserveWithin(use, s.login.account)
 		}
 	case tx.slot != noSlot && l.locator.checksRuled(tx.slot):
 		l.locator.recordRuled(t.observe(len(tx.commands)).Use())
@@ -78,17 +105,17 @@ func (t *txState) record(l *loop) {
 }
 
 // relocate recomputes the slots if the layout has changed since the commands were queued.
-func (t *txState) relocate(l *loop) {
-	if t.open != nil && t.open.layout != l.table.Layout {
-		t.placeAll(l)
+func (t *txState) relocate(s *session) {
+	if t.open != nil && t.open.layout != s.l.table.Layout {
+		t.placeAll(s)
 	}
 }
 
-func (t *txState) placeAll(l *loop) {
-	tx := t.open
+func (t *txState) placeAll(s *session) {
+	l, tx := s.l, t.open
 	tx.layout, tx.slot, tx.split, tx.separated = l.table.Layout, t.watchedSlot(l), false, nil
 	for i := 0; i < len(tx.commands) && tx.separated == nil; i++ {
-		tx.commands[i].slot, tx.separated = t.place(l, tx.request(i))
+		tx.commands[i].slot, tx.separated = t.place(s, tx.request(i))
 	}
 }
 

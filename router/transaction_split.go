@@ -26,7 +26,7 @@ func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
 	if parts == nil {
 		return taken
 	}
-	t.record(s.l)
+	t.record(s)
 	whole := s.newRequest(cmd)
 	whole.state = requestJoining
 	finish := t.finishExec(s, whole)

@@ -22,6 +22,9 @@ type watch struct {
 	keys int
 	// first is the first watched key. It represents all of them when recording which keys are used together.
 	first affinity.Key
+	// names is nil unless the watch can be parked, and parked is nil unless it is.
+	names  *watchedNames
+	parked *parked
 	// layout is the layout at the first WATCH. If it changes, EXEC returns nil.
 	layout routing.Layout
 	// stamp is the table's topology.Stamps value at the first WATCH, used to detect later migrations.
@@ -68,16 +71,15 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 	l.keys = keys[:0]
 	slot, r := noSlot, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: keys}
 	if err == nil {
-		slot, err = l.locator.admit(r)
+		slot, err = l.locator.admit(s, r)
 	}
 	if watched := t.watchedSlot(l); err == nil && watched != noSlot {
 		if slot = affinity.Join(watched, slot); slot == everySlot {
-			err = l.locator.span(affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys([]affinity.Key{t.watch.first})}, errCrossSlot)
+			err = l.locator.span(s, affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys([]affinity.Key{t.watch.first})}, errCrossSlot)
 		}
 	}
 	if err != nil {
-		s.fail(cmd, err)
-		return true
+		return s.failOrWait(cmd, err)
 	}
 	srv, taken := s.masterOf(cmd, slot)
 	if srv == nil {
@@ -96,7 +98,11 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 			return true
 		}
 		t.watch = &watch{b: b, first: affinity.Keep(s.db, args[1]), layout: l.table.Layout, stamp: l.table.Stamps.Now, since: l.now, lapses: l.lapses}
+		if l.r.automatic() {
+			t.watch.names = &watchedNames{db: s.db}
+		}
 	}
+	t.watch.names = t.watch.names.add(s.db, args[1:])
 	t.watch.slot = slot
 	t.watch.keys += len(keys)
 	if b := t.watch.b; b == nil || b.state == backendClosed || b.srv != srv { // EXEC will return nil

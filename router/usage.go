@@ -25,6 +25,9 @@ type Usage struct {
 	Keys []KeyUse
 	// Cache describes the traffic served by hot-key-cache.
 	Cache CacheUse
+	// Keyed is the rate of requests with keys, and Ruled is that of each co-location rule by name, by sampling.
+	Keyed float64
+	Ruled map[string]float64
 }
 
 // CommandUse holds a command's rate and mean latency.
@@ -98,6 +101,7 @@ func (r *Router) usage(ctx context.Context) (u Usage) {
 		for name, rate := range l.sampler.Rates(l.now) {
 			u.Keys = append(u.Keys, KeyUse{name.Key, name.Slot, rate})
 		}
+		u.addRuled(l.sampler.RuleRates(l.now))
 	})
 	u.sort()
 	return u
@@ -106,9 +110,20 @@ func (r *Router) usage(ctx context.Context) (u Usage) {
 // add adds another node's usage.
 func (u *Usage) add(o Usage) {
 	u.Commands, u.Slow, u.Keys = append(u.Commands, o.Commands...), append(u.Slow, o.Slow...), append(u.Keys, o.Keys...)
+	u.addRuled(o.Keyed, o.Ruled)
 	u.Cache.Keys += o.Cache.Keys
 	u.Cache.ReadsPerSecond += o.Cache.ReadsPerSecond
 	u.Cache.ChangesPerSecond += o.Cache.ChangesPerSecond
+}
+
+func (u *Usage) addRuled(keyed float64, ruled map[string]float64) {
+	u.Keyed += keyed
+	for name, rate := range ruled {
+		if u.Ruled == nil {
+			u.Ruled = map[string]float64{}
+		}
+		u.Ruled[name] += rate
+	}
 }
 
 // sort merges duplicates, and sorts and truncates the lists.

@@ -13,6 +13,7 @@ import (
 
 	"codis/admin"
 	"codis/migrate/audit"
+	"codis/raftstore/topology"
 )
 
 // maxAttempts limits how often Save restarts because the topology changed or a server was busy.
@@ -241,13 +242,32 @@ func (s *saver) checkSources(groups []admin.Group) error {
 	return nil
 }
 
+// jobPoll is the interval at which a backup checks whether the job of an automatic rule has finished.
+const jobPoll = 200 * time.Millisecond
+
+// jobs returns the cluster's jobs, once none is adding an automatic rule and making progress.
+func (c Config) jobs(ctx context.Context) ([]admin.Job, error) {
+	for {
+		text, err := c.Ask(ctx, "CODIS.JOBS")
+		var jobs []admin.Job
+		if err == nil {
+			err = json.Unmarshal(text, &jobs)
+		}
+		if err != nil || !slices.ContainsFunc(jobs, func(j admin.Job) bool { return j.Automatic && j.State == string(topology.JobRunning) && !j.Blocked }) {
+			return jobs, err
+		}
+		select {
+		case <-time.After(jobPoll):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
 // export returns the cluster's topology, raw and parsed. It fails during a migration.
 func (c Config) export(ctx context.Context) (text []byte, e admin.Export, err error) {
-	if text, err = c.Ask(ctx, "CODIS.JOBS"); err != nil {
-		return nil, e, err
-	}
-	var jobs []admin.Job
-	if err := json.Unmarshal(text, &jobs); err != nil {
+	jobs, err := c.jobs(ctx)
+	if err != nil {
 		return nil, e, err
 	}
 	for _, job := range jobs {

@@ -22,7 +22,7 @@ func (r *repeated) Set(value string) error {
 func (r *repeated) String() string { return strings.Join(*r, " ") }
 
 func ruleTable(rules []admin.Rule) [][]string {
-	table := [][]string{{"NAME", "DB", "SLOT", "GROUP", "STATE", "KEYS", "MEMORY", "PREFIXES"}}
+	table := [][]string{{"NAME", "DB", "SLOT", "GROUP", "STATE", "KEYS", "MEMORY", "PREFIXES", "ADDED BY"}}
 	for _, r := range rules {
 		var prefixes []string
 		for _, p := range r.Prefixes {
@@ -31,8 +31,12 @@ func ruleTable(rules []admin.Rule) [][]string {
 		if r.Job != nil {
 			r.State += fmt.Sprintf(" (job %d)", *r.Job)
 		}
+		origin := "an operator"
+		if r.Automatic {
+			origin = fmt.Sprintf("automatic: %s from %s", r.Command, r.Client)
+		}
 		table = append(table, []string{r.Name, cmp.Or(optional(r.DB), "all"), fmt.Sprint(r.Slot), optional(r.Group), r.State,
-			optional(r.Keys), size(r.Bytes), strings.Join(prefixes, " ")})
+			optional(r.Keys), size(r.Bytes), strings.Join(prefixes, " "), origin})
 	}
 	return table
 }

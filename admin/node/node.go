@@ -281,7 +281,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 		Password: n.Config.Password, AdminPassword: n.Config.AdminPassword, Version: n.Config.Version, Loops: n.Config.Loops, Logger: n.log, Listener: p.Client, UnixListener: p.Unix,
 		ClusterListener: p.Cluster, SentinelListener: p.Sentinel,
 		Clock: n.platform.Clock, LeaseUntil: n.store.LeaseUntil, Acked: ops.Acked,
-		AskNodes: n.store.AskNodes, PollNodes: n.store.PollNodes, State: n.store.State, Propose: n.store.Propose,
+		AskNodes: n.store.AskNodes, PollNodes: n.store.PollNodes, State: n.store.State, Propose: n.store.Propose, Colocate: ops.Colocate,
 		TLSListener: p.TLS, OnlyTLS: n.Config.OnlyTLS(),
 	}
 	if n.Config.TLS.Addr != "" {

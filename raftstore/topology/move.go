@@ -35,6 +35,9 @@ func (s *State) begin(job uint64, b Batch) *Error {
 	if err := checkMoves(b.Ranges); err != nil {
 		return err
 	}
+	if rule, ok := s.RuleJob(); ok && rule.ID != j.ID {
+		return refuse(CodeStale, "job %d must wait for job %d", j.ID, rule.ID)
+	}
 	if j.Rule != "" && (len(j.Batches) > 0 || b.Phase != BatchCopying || !j.coversPeer(b)) {
 		return refuse(CodeStale, "job %d copies one whole group at a time", j.ID)
 	}

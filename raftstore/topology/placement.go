@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"bytes"
 	"cmp"
 	"slices"
 )
@@ -12,7 +13,7 @@ type Rule struct {
 	// takes precedence over prefix rules.
 	DB *int `json:"db,omitempty"`
 	// Prefixes are compared with a key's hash tag, or with the whole key if it has none. So a rule never separates keys
-	// that share a tag. Within a database, no prefix of any rule starts with another.
+	// that share a tag. Within a database, no prefix of any rule starts with another. See also Exact.
 	Prefixes []string `json:"prefixes,omitempty"`
 	Slot     int      `json:"slot"`
 	// Except lists the groups for which the rule is not in effect, while a job adds or deletes it. A key that would belong to one
@@ -21,19 +22,22 @@ type Rule struct {
 	// Replaces lists the narrower rules that a running job is merging into this one. They still apply to the keys that Except
 	// excludes.
 	Replaces []FormerRule `json:"replaces,omitempty"`
+	// Auto is nil for an operator's rule.
+	Auto *Automatic `json:"auto,omitempty"`
 }
 
-// FormerRule is a Rule that is being replaced.
+// FormerRule is a Rule that is being replaced, or has been deleted.
 type FormerRule struct {
-	Name     string   `json:"name"`
-	DB       *int     `json:"db,omitempty"`
-	Prefixes []string `json:"prefixes"`
-	Slot     int      `json:"slot"`
+	Name     string     `json:"name"`
+	DB       *int       `json:"db,omitempty"`
+	Prefixes []string   `json:"prefixes"`
+	Slot     int        `json:"slot"`
+	Auto     *Automatic `json:"auto,omitempty"`
 }
 
 func (r Rule) former() (rules []Rule) {
 	for _, f := range r.Replaces {
-		rules = append(rules, Rule{Name: f.Name, DB: f.DB, Prefixes: f.Prefixes, Slot: f.Slot})
+		rules = append(rules, Rule{Name: f.Name, DB: f.DB, Prefixes: f.Prefixes, Slot: f.Slot, Auto: f.Auto})
 	}
 	return rules
 }
@@ -136,6 +140,16 @@ func (p *Placement) Locate(db int, key []byte) (slot int, by *Rule) {
 	return slot, by
 }
 
+// Covering returns the rule that places all keys whose hash tag starts with prefix, or nil. The prefix may be an exact one.
+func (p *Placement) Covering(db int, prefix []byte) *Rule {
+	prefix, exact := bytes.CutSuffix(prefix, []byte(Exact))
+	_, rule := p.Locate(db, prefix)
+	if _, longer := p.Locate(db, append(slices.Clip(prefix), 0)); !exact && longer != rule { // the rule has only the exact key
+		return nil
+	}
+	return rule
+}
+
 // DatabaseSlot returns the slot that holds all keys of a database, if there is one.
 func (p *Placement) DatabaseSlot(db int) (slot int, ok bool) {
 	if p == nil || db >= len(p.databases) || p.databases[db].whole == nil {
@@ -149,7 +163,7 @@ func (t prefixTable) sort() {
 	slices.SortFunc(t, func(a, b prefixEntry) int { return cmp.Compare(a.prefix, b.prefix) })
 }
 
-// find is a binary search, which works because no prefix starts with another.
+// find is a binary search, which works because no prefix starts with another. It treats the tag as if Exact followed it.
 func (t prefixTable) find(tag []byte) *placedRule {
 	for len(t) > 0 {
 		middle := len(t) / 2
@@ -158,9 +172,9 @@ func (t prefixTable) find(tag []byte) *placedRule {
 			n++
 		}
 		switch {
-		case n == len(prefix):
+		case n == len(prefix), n == len(tag) && prefix[n:] == Exact:
 			return t[middle].rule
-		case n == len(tag) || tag[n] < prefix[n]:
+		case n == len(tag) && Exact < prefix[n:], n < len(tag) && tag[n] < prefix[n]:
 			t = t[:middle]
 		default:
 			t = t[middle+1:]

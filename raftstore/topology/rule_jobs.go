@@ -7,7 +7,7 @@ import (
 
 // A rule job moves keys between the group that owns the rule's slot and each other group, called a peer. The job's Moves list the
 // peers' slots, although those slots keep their owners. Each batch handles one peer, and its cutover updates Rule.Except. No other
-// job runs meanwhile, because Except depends on who owns which slot.
+// job has a batch meanwhile, because Except depends on who owns which slot.
 
 // RuleAdd adds a co-location rule and starts the job that gathers its keys. The job's ID is the epoch of the outcome.
 type RuleAdd struct {
@@ -20,28 +20,34 @@ type RuleAdd struct {
 func (b RuleAdd) typeName() string { return "rule-add" }
 
 func (b RuleAdd) since() Format {
-	if b.Replace || b.Rule.Replaces != nil {
-		return 7
+	if b.Replace {
+		return max(7, b.Rule.since())
 	}
-	return 6
+	return b.Rule.since()
 }
 
 func (b RuleAdd) describe(*State) string {
+	if auto := b.Rule.Auto; auto != nil {
+		return fmt.Sprintf("job to add automatic co-location rule %s for %s in slot %d: %s", b.Rule.Name, auto.Command, b.Rule.Slot, b.Rule.scope())
+	}
 	return fmt.Sprintf("job to add co-location rule %s in slot %d: %s", b.Rule.Name, b.Rule.Slot, b.Rule.scope())
 }
 
 func (b RuleAdd) apply(s *State, c Command, index uint64) *Error {
 	r := b.Rule
 	r.Except, r.Replaces = nil, nil
-	if b.Replace {
-		var err error
-		if r.Replaces, err = s.replacedBy(r); err != nil {
-			return asRefusal(err)
-		}
-		s.Rules = slices.DeleteFunc(slices.Clone(s.Rules), func(old Rule) bool { return slices.ContainsFunc(r.former(), old.same) })
+	var err error
+	if r.Replaces, err = s.replacedBy(b); err != nil {
+		return asRefusal(err)
 	}
+	s.Rules = slices.DeleteFunc(slices.Clone(s.Rules), func(old Rule) bool { return slices.ContainsFunc(r.former(), old.same) })
 	if err := s.CheckRule(r); err != nil {
 		return asRefusal(err)
+	}
+	busy := s.checkInterruption()
+	if r.Auto == nil {
+		busy = s.checkStart(ActivityRule)
+		s.accept(r)
 	}
 	for _, slot := range s.Slots {
 		if slot.Group != s.Slots[r.Slot].Group && !slices.Contains(r.Except, slot.Group) {
@@ -49,37 +55,49 @@ func (b RuleAdd) apply(s *State, c Command, index uint64) *Error {
 		}
 	}
 	s.Rules = withRule(s.Rules, r)
-	return s.startRuleJob(Job{ID: index, Kind: JobColocate, Rule: r.Name, Options: b.Options}, c)
+	return s.startRuleJob(Job{ID: index, Kind: JobColocate, Rule: r.Name, Options: b.Options}, c, busy)
 }
 
 // RuleDel starts the job that distributes a rule's keys and then deletes the rule.
 type RuleDel struct {
 	Name    string     `json:"name"`
 	Options JobOptions `json:"options"`
+	// Decline keeps the rule from returning as an automatic one.
+	Decline bool `json:"decline,omitempty"`
 }
 
 func (b RuleDel) typeName() string { return "rule-del" }
 
-func (b RuleDel) since() Format { return 6 }
+func (b RuleDel) since() Format {
+	if b.Decline {
+		return AutoRulesFormat
+	}
+	return 6
+}
 
 func (b RuleDel) describe(*State) string { return "job to delete co-location rule " + b.Name }
 
 func (b RuleDel) apply(s *State, c Command, index uint64) *Error {
-	if _, ok := s.Rule(b.Name); !ok {
+	r, ok := s.Rule(b.Name)
+	if !ok {
 		return refuse(CodeNoRule, "there is no rule %.70q", b.Name).hint("see CODIS.COLOCATE LIST")
 	}
-	return s.startRuleJob(Job{ID: index, Kind: JobDistribute, Rule: b.Name, Options: b.Options}, c)
+	if b.Decline {
+		s.decline(r)
+	}
+	return s.startRuleJob(Job{ID: index, Kind: JobDistribute, Rule: b.Name, Options: b.Options}, c, s.checkStart(ActivityRule))
 }
 
-func (s *State) startRuleJob(j Job, c Command) *Error {
+// startRuleJob starts j, unless it is invalid or busy names other work that is in its way.
+func (s *State) startRuleJob(j Job, c Command, busy *Error) *Error {
 	if j.Options.KeysPerSecond < 0 || j.Options.BytesPerSecond < 0 {
 		return refuse(CodeBadArg, "a rate cannot be negative")
 	}
 	if n := s.Unassigned(); n > 0 {
 		return refuse(CodeBusy, "rules cannot change while %d slots are unassigned", n).hint("assign them first, for example with CODIS.ASSIGN AUTO")
 	}
-	if refusal := s.checkStart(ActivityRule); refusal != nil {
-		return refusal
+	if busy != nil {
+		return busy
 	}
 	j.Moves, j.Who, j.CreatedAt = s.ruleMoves(j), clip(c.Who), c.At
 	s.addJob(j)
@@ -167,8 +185,11 @@ func (s *State) toggleException(j Job, b Batch) {
 func (s *State) endRuleJob(j Job) {
 	if j.State != JobDone {
 		undo := Job{ID: j.EndEpoch, Kind: JobColocate, Rule: j.Rule, Options: j.Options, Who: j.Who, CreatedAt: j.EndedAt}
-		if j.Kind == JobColocate {
-			undo.Kind = JobDistribute
+		r, _ := s.Rule(j.Rule)
+		if j.Kind == JobDistribute {
+			s.accept(r)
+		} else if undo.Kind = JobDistribute; r.Auto != nil {
+			s.decline(r)
 		}
 		if undo.Moves = s.ruleMoves(undo); len(undo.Moves) > 0 {
 			s.addJob(undo)
@@ -224,11 +245,11 @@ func (s *State) checkRules(bad func(string, ...any)) {
 	}
 }
 
-// checkRuleJob verifies that an unfinished rule job runs alone, has work left, and has at most one batch, which agrees with its
+// checkRuleJob verifies that an unfinished rule job has the only batch, has work left, and has at most one batch, which agrees with its
 // slots.
 func (s *State) checkRuleJob(j Job, bad func(string, ...any)) {
 	for id, other := range s.Jobs {
-		if id != j.ID && !other.State.Finished() {
+		if id != j.ID && !other.State.Finished() && (other.Rule != "" || len(other.Batches) > 0 || s.Format < AutoRulesFormat) {
 			bad("job %d runs during rule job %d", id, j.ID)
 		}
 	}

@@ -54,18 +54,19 @@ func (r Rule) covers(o Rule) bool {
 	})
 }
 
-// replacedBy returns the rules that r would replace: those that have r's name or overlap its keys. It returns an error unless r
-// matches every key that they match.
-func (s *State) replacedBy(r Rule) (replaced []FormerRule, _ error) {
+// replacedBy returns the rules that b would replace: the automatic ones that its rule covers and, with Replace, all that have its
+// name or overlap its keys. It returns an error unless the rule matches every key that they match.
+func (s *State) replacedBy(b RuleAdd) (replaced []FormerRule, _ error) {
+	r := b.Rule
 	for _, old := range s.Rules {
-		if r.checkAgainst(old) == nil {
+		if (old.Auto == nil || !r.covers(old)) && (!b.Replace || r.checkAgainst(old) == nil) {
 			continue
 		}
 		if !r.covers(old) {
 			return nil, refuse(CodeBadArg, "the new rule does not widen rule %s, which matches %s", old.Name, old.scope()).
 				hint("include those keys, or first run CODIS.COLOCATE DEL %s", old.Name)
 		}
-		replaced = append(replaced, FormerRule{old.Name, old.DB, old.Prefixes, old.Slot})
+		replaced = append(replaced, FormerRule{old.Name, old.DB, old.Prefixes, old.Slot, old.Auto})
 	}
 	return replaced, nil
 }
@@ -155,7 +156,7 @@ func (r Rule) check() *Error {
 			return refuse(CodeBadArg, "a prefix cannot be empty").hint("to match all keys of a database, give only the database")
 		case len(p) > MaxPrefixLength || !utf8.ValidString(p):
 			return refuse(CodeBadArg, "prefix %.64q must be UTF-8 text of at most %d bytes", p, MaxPrefixLength)
-		case strings.Contains(p, "{"):
+		case strings.Contains(strings.TrimSuffix(p, Exact), "{") || p == Exact:
 			return refuse(CodeBadArg, "prefix %q contains a brace", p).hint("a key with a hash tag is matched by its tag alone, so give a prefix of the text inside the braces")
 		}
 		if other, ok := overlapping(r.Prefixes[:i], p); ok {
@@ -229,10 +230,11 @@ type RulesImport struct {
 func (b RulesImport) typeName() string { return "rules-import" }
 
 func (b RulesImport) since() Format {
-	if slices.ContainsFunc(b.Rules, func(r Rule) bool { return r.Replaces != nil }) {
-		return max(7, bulkFormat(b))
+	format := max(6, bulkFormat(b))
+	for _, r := range b.Rules {
+		format = max(format, r.since())
 	}
-	return max(6, bulkFormat(b))
+	return format
 }
 
 func (b RulesImport) describe(*State) string {

@@ -34,6 +34,8 @@ type State struct {
 	Tokens map[string]Token `json:"tokens,omitempty"`
 	// Rules are the co-location rules, sorted by name.
 	Rules []Rule `json:"rules,omitempty"`
+	// Declined lists the rules that operators have deleted, oldest first. They are not added again automatically.
+	Declined []FormerRule `json:"declined,omitempty"`
 	// Affinities records which keys of different slots are used together.
 	Affinities []Affinity `json:"affinities,omitempty"`
 	// Fleet describes the managed servers.

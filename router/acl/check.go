@@ -2,6 +2,7 @@ package acl
 
 import (
 	"slices"
+	"strings"
 
 	"codis/router/command"
 )
@@ -102,6 +103,23 @@ func (u *User) mayAccess(key []byte, need command.Access) bool {
 
 // MayTouch reports whether the user may read and write a key.
 func (u *User) MayTouch(key []byte) bool { return u.MayTouchAll() || u.mayAccess(key, readWrite) }
+
+// KeyPrefixes returns the prefixes under which the user may access every key. It returns nil if that is true of all keys, or if u is nil.
+func (u *User) KeyPrefixes() []string {
+	if u == nil {
+		return nil
+	}
+	prefixes := []string{}
+	for _, p := range u.keys {
+		if p.glob == "*" {
+			return nil
+		}
+		if prefix, ok := strings.CutSuffix(p.glob, "*"); ok && !strings.ContainsAny(prefix, `*?[\`) {
+			prefixes = append(prefixes, prefix)
+		}
+	}
+	return prefixes
+}
 
 // MayTouchAll reports whether the user may read and write all keys.
 func (u *User) MayTouchAll() bool { return len(u.keys) == 1 && u.keys[0] == allKeys }

@@ -2,6 +2,7 @@ package affinity
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
+	"codis/router/acl"
 )
 
 // Recorder holds a node's observations until they are committed to the replicated state. It is safe for concurrent use, and takes
@@ -24,6 +26,8 @@ type view struct {
 	state        *topology.State
 	unsaved, all Record
 	suggestions  func() []Suggestion
+	// automatic is the result of Recorder.Automatic.
+	automatic bool
 }
 
 // NewRecorder returns an empty recorder.
@@ -35,7 +39,8 @@ func NewRecorder() *Recorder {
 
 func (r *Recorder) publish(s *topology.State, unsaved Record) {
 	all := Record(s.Affinities).Merge(unsaved)
-	r.view.Store(&view{s, unsaved, all, sync.OnceValue(func() []Suggestion { return Suggest(s, all) })})
+	automatic := s.AutoRules() && (s.SoleGroup() == 0 || s.CheckStart(topology.ActivityRule) != nil)
+	r.view.Store(&view{s, unsaved, all, sync.OnceValue(func() []Suggestion { return Suggest(s, all) }), automatic})
 	if len(unsaved) > 0 {
 		r.signal()
 	}
@@ -56,13 +61,43 @@ func (r *Recorder) SetState(s *topology.State) {
 }
 
 // Observe records a use. It does not retain the key names.
-func (r *Recorder) Observe(u Use) {
-	if v := r.view.Load(); v.all.Has(u) || u.Kind == topology.AffinityRuled && v.state.Format < 7 {
+func (r *Recorder) Observe(u Use) { r.ObserveWithin(u, nil) }
+
+// ObserveWithin is like Observe. With colocate auto, it records no prefix beyond the reach of the user, which may be nil.
+func (r *Recorder) ObserveWithin(u Use, user *acl.User) {
+	v := r.view.Load()
+	if v.all.Has(u) || u.Kind == topology.AffinityRuled && v.state.Format < 7 {
 		return
+	}
+	entry := u.entry()
+	if within := Reach(user.KeyPrefixes()).clip(entry.Keys); v.state.AutoRules() && coversKeys(within, u.Keys) {
+		entry.Keys = within
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.publish(r.view.Load().state, r.Unsaved().With(u))
+	r.publish(r.view.Load().state, r.Unsaved().Merge(Record{entry}))
+}
+
+// Automatic reports whether requests get their rules from the leader: colocate is auto, and the cluster has several groups with slots, or
+// is migrating slots.
+func (r *Recorder) Automatic() bool { return r.view.Load().automatic }
+
+// ErrPlaced means that rules already cover the prefixes of a demand.
+var ErrPlaced = errors.New("no prefix rule can place these keys")
+
+// Check returns the reason why the leader would refuse the demand of a request that was routed at the given epoch, as far as the state shows.
+// It opens the demand if a rule for the exact keys has not been enough.
+func (r *Recorder) Check(d *Demand, epoch uint64, p *topology.Placement) error {
+	s := r.view.Load().state
+	if _, changing := s.RuleJob(); changing || s.Epoch != epoch {
+		return nil
+	}
+	d.Open = d.Open || placed(d.Keys, p)
+	step, err := Plan(s, p, *d)
+	if step == nil && err == nil {
+		return ErrPlaced
+	}
+	return err
 }
 
 // Unsaved returns the observations that the replicated state lacks.

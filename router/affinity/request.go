@@ -71,8 +71,8 @@ func patternSlot(p *topology.Placement, db int, pattern []byte) int {
 	if !open {
 		return p.Slot(db, pattern)
 	}
-	if slot, rule := p.Locate(db, head); rule != nil && len(rule.Except) == 0 {
-		return slot
+	if rule := p.Covering(db, head); rule != nil && len(rule.Except) == 0 {
+		return rule.Slot
 	}
 	return SeveralSlots
 }

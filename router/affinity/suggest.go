@@ -82,9 +82,8 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 			}
 		}
 	}
-	taken := map[string]bool{}
+	taken := namesOf(state)
 	for _, rule := range state.Rules {
-		taken[rule.Name] = true
 		byPrefix = append(byPrefix, Suggestion{keys: prefixesOf(rule), replaces: []string{rule.Name}})
 	}
 	wholeDatabase := func(s Suggestion) bool {
@@ -180,7 +179,7 @@ func ignored(a topology.Affinity, settings topology.Settings) bool {
 func placed(keys []topology.KeyPrefix, p *topology.Placement) bool {
 	slot := NoSlot
 	for _, key := range keys {
-		_, rule := p.Locate(key.DB, []byte(key.Prefix))
+		rule := p.Covering(key.DB, []byte(key.Prefix))
 		if rule == nil {
 			return false
 		}
@@ -342,3 +341,6 @@ func describe(keys []topology.KeyPrefix) string {
 	}
 	return "keys " + strings.Join(parts, ", ")
 }
+
+// Describe names the keys of a rule.
+func Describe(rule topology.Rule) string { return describe(keysOf(rule)) }

@@ -167,7 +167,7 @@ func (s *ScriptRun) Access(r *Request) (strays bool) {
 	keys, scattered := r.AppendKeys(nil), false
 	if r.listsKeys() {
 		prefix := r.listedPrefix()
-		_, rule := s.placement.Locate(r.DB, prefix)
+		rule := s.placement.Covering(r.DB, prefix)
 		keys, scattered = []Key{{r.DB, prefix}}, rule == nil && len(topology.HashTag(prefix)) == len(prefix)
 	}
 	for _, key := range keys {

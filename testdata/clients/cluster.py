@@ -53,6 +53,9 @@ class Cluster:
     def suggestions(self):
         return [command for command, _ in call(self.addr, "CODIS.COLOCATE", "SUGGEST")]
 
+    def rules(self):
+        return json.loads(call(self.addr, "CODIS.JSON", "CODIS.COLOCATE", "LIST"))
+
     def groups(self):
         return {group["id"]: group for group in map(fields, call(self.addr, "CODIS.GROUPS"))}
 

@@ -1,12 +1,11 @@
 #!/usr/bin/env python3
 """run.py [NAME ...]: tests client libraries with their default options, each on its own cluster.
 
-Each starts on one group, gets the suggested command, and runs through migrations, switchovers and a failover.
-NAME/sharded starts on three groups instead, and follows the advice of the first CROSSSLOT error.
+Each starts on three groups, and runs through migrations, switchovers and a failover without any command for its keys.
+NAME/growing starts on one group instead.
 """
 
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -15,7 +14,7 @@ from contextlib import closing
 from pathlib import Path
 
 from application import Application
-from cluster import Cluster, wait_for
+from cluster import Cluster, call
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -35,7 +34,6 @@ APPLICATIONS = {
     "symfony": ("php", "apps/symfony.php", 0),
     "rueidis": ("go", "apps/rueidis", 0),
 }
-SHARDED = ["bullmq", "bull", "celery", "rq", "arq", "laravel", "django", "rueidis"]
 # These run for SECONDS_EACH, check their own results, and need no rule.
 DRIVERS = {
     "redis-py": ("python", "redis-py.py"),
@@ -65,63 +63,56 @@ def prepare(runtime, program):
     return [binary]
 
 
-def check_advice(cluster, commands):
-    assert len(commands) == 1, f"want one command, got {commands}"
-    assert not (more := cluster.suggestions()), f"{commands} was not enough: {more}"
-    assert f"`{commands[0]}`" in (ROOT / "admin/docs/clients.md").read_text(), f"clients.md lacks {commands}"
+def check_rules(cluster):
+    """Checks that the rules are complete and leave other keys sharded, and describes them."""
+    assert not (more := cluster.suggestions()), f"the automatic rules were not enough: {more}"
+    rules = cluster.rules()
+    db = 0 if all(rule["prefixes"] for rule in rules) else 1
+    groups = {group for _, group, _ in call(cluster.addr, "CODIS.COLOCATE", "LOOKUP", db, *(f"other:{i}" for i in range(50)))}
+    assert len(groups) == 3, f"other keys of database {db} are only in groups {groups}"
+    return " | ".join(" ".join(rule["prefixes"]) or f"database {rule['db']}" for rule in rules)
 
 
 def test_application(cluster, command, workers):
-    cluster.apply("CODIS.MIGRATE 0 1023 1")
     with closing(Application(command, workers)) as app:
         app.complete()
-        commands = cluster.suggestions()
-        for suggestion in commands:
-            print("   ", suggestion)
-            cluster.apply(suggestion)
         cluster.grow()
         cluster.switch_over()
         jobs = app.complete()
         cluster.apply("CODIS.CONFIG SET server-loss close")
         cluster.fail_over()
         restarts = app.recover()
-    check_advice(cluster, commands)
+    print("    rules:", check_rules(cluster))
     return f"version {app.version or '-'}, {jobs} jobs ran once; restarted after the failover: {restarts or 'none'}"
 
 
-def test_sharded(cluster, command, workers):
-    def advice():
-        return re.search(r"or run (CODIS\..*?)(?: in /|[\"']|$)", "".join(app.output), re.MULTILINE)
-
-    with closing(Application(command, 0)) as app:
-        wait_for("a CROSSSLOT error", advice, 30)
-    suggestion = advice()[1]
-    print("   ", suggestion)
-    cluster.apply(suggestion)
+def test_growing(cluster, command, workers):
+    cluster.apply("CODIS.MIGRATE 0 1023 1")
     with closing(Application(command, workers)) as app:
+        app.complete()
+        cluster.grow()
         jobs = app.complete()
-    check_advice(cluster, [suggestion])
+    print("    rules:", check_rules(cluster))
     return f"{jobs} jobs ran once"
 
 
 def test_driver(cluster, command):
     seconds = int(os.environ.setdefault("SECONDS_EACH", "45"))
-    cluster.apply("CODIS.MIGRATE 0 1023 1")
     with subprocess.Popen(["timeout", str(seconds + 90), *command], stdout=subprocess.PIPE, text=True) as driver:
-        time.sleep(3)  # traffic on one group
+        time.sleep(3)  # traffic before the first migration
         cluster.grow()
         cluster.switch_over()
         cluster.fail_over()
         assert driver.poll() is None, "it exited before the failover; on a slow machine, raise SECONDS_EACH"
         report = driver.communicate()[0].strip()
     assert driver.returncode == 0, report
-    assert not (commands := cluster.suggestions()), f"unexpected suggestions: {commands}"
+    assert not (rules := check_rules(cluster)), f"unexpected rules: {rules}"
     return report
 
 
 def main():
     tests = {name: (test_application, *row) for name, row in APPLICATIONS.items()}
-    tests |= {f"{name}/sharded": (test_sharded, *APPLICATIONS[name]) for name in SHARDED}
+    tests |= {f"{name}/growing": (test_growing, *row) for name, row in APPLICATIONS.items()}
     tests |= {name: (test_driver, *row) for name, row in DRIVERS.items()}
     if unknown := set(sys.argv[1:]) - set(tests):
         return f"unknown test {', '.join(unknown)}; choose from {', '.join(tests)}"

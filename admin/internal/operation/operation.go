@@ -29,7 +29,9 @@ type Operation struct {
 	Admin bool
 	// Leader is set if a follower should return the leader's reply, using its local state only as a fallback.
 	Leader bool
-	Do     Method
+	// AwaitsRules is set if the job of an automatic co-location rule would make the operation fail, so it waits for that job.
+	AwaitsRules bool
+	Do          Method
 	// Args are the fields of the request, see ArgsOf.
 	Args []Arg
 }

@@ -41,6 +41,8 @@ type Observation struct {
 	Nodes map[string]NodeReport
 	// Secrets describes the rotations.
 	Secrets Secrets
+	// Skew is the load of the automatic co-location rules. Only the leader has it.
+	Skew *Skew
 	// Held is the pause duration of each batch, by epoch.
 	Held map[uint64]time.Duration
 }
@@ -66,6 +68,7 @@ func Derive(obs Observation) []Warning {
 	c.sites()
 	c.refusals()
 	c.suggestions()
+	c.skew()
 	c.backup()
 	if !obs.PeerSecret {
 		c.add(Problem{Level: LevelNotice, Code: "no-secret", Subject: Cluster(),

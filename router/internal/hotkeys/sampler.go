@@ -35,7 +35,8 @@ type Sampler struct {
 type sampledKey struct {
 	at   int64
 	slot int
-	size int // number of bytes used in key
+	rule *topology.Rule // nil if no rule places the key
+	size int            // number of bytes used in key
 	key  [sampledBytes]byte
 }
 
@@ -64,27 +65,48 @@ func (s *Sampler) Sample(now int64, p *topology.Placement, db int, args [][]byte
 		s.next = len(s.ring) - 1
 	}
 	one, key := &s.ring[s.next], args[keys[0]]
-	one.at, one.slot, one.size = now, p.Slot(db, key), copy(one.key[:], key)
+	one.at, one.size = now, copy(one.key[:], key)
+	one.slot, one.rule = p.Locate(db, key)
 	s.next = (s.next + 1) % samplesKept
 }
 
 // Rates estimates the requests per second of frequent keys.
 func (s *Sampler) Rates(now int64) map[Name]float64 {
-	rates := map[Name]float64{}
-	span, counts := int64(1), map[Name]int{}
+	counts := map[Name]float64{}
+	each := s.recent(now, func(one *sampledKey) { counts[Name{Key: string(one.key[:one.size]), Slot: one.slot}]++ })
+	for name, n := range counts {
+		if counts[name] *= each; n < rareKey {
+			delete(counts, name)
+		}
+	}
+	return counts
+}
+
+// RuleRates estimates the requests per second for all keys, and for those of each co-location rule.
+func (s *Sampler) RuleRates(now int64) (all float64, byName map[string]float64) {
+	byName = map[string]float64{}
+	each := s.recent(now, func(one *sampledKey) {
+		if all++; one.rule != nil {
+			byName[one.rule.Name]++
+		}
+	})
+	for name := range byName {
+		byName[name] *= each
+	}
+	return all * each, byName
+}
+
+// recent visits the recent samples, and returns the rate that each stands for.
+func (s *Sampler) recent(now int64, visit func(*sampledKey)) (perSecond float64) {
+	span := int64(1)
 	if len(s.ring) < samplesKept { // do not extrapolate from a short burst
 		span = int64(time.Second)
 	}
 	for i := range s.ring {
 		if one := &s.ring[i]; now-one.at < int64(sampledFor) {
 			span = max(span, now-one.at)
-			counts[Name{Key: string(one.key[:one.size]), Slot: one.slot}]++
+			visit(one)
 		}
 	}
-	for name, n := range counts {
-		if n >= rareKey {
-			rates[name] = float64(n*sampleEvery) / time.Duration(span).Seconds()
-		}
-	}
-	return rates
+	return sampleEvery / time.Duration(span).Seconds()
 }

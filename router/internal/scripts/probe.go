@@ -18,10 +18,14 @@ import (
 //go:embed probe.lua
 var probeSource string
 
+//go:embed rehearsal.lua
+var rehearsalSource string
+
 var (
 	// The server hashes a probe's source on every call, so both variants are minified.
 	generalProbe = minify(probeSource)
 	oneKeyProbe  = minify(regexp.MustCompile(`(?s)-- BEGIN multi-key.*?-- END multi-key`).ReplaceAllString(probeSource, ""))
+	rehearsal    = minify(rehearsalSource)
 	// namedCall matches a call with a literal command name, and indirectCall any other way to send a command.
 	namedCall    = regexp.MustCompile(`\b(?:redis|server)\.p?call\(\s*(?:'(\w+)'|"(\w+)")\s*[,)]`)
 	indirectCall = regexp.MustCompile(`call|\b(redis|server)\b([^.]|$)|fenv`)
@@ -59,20 +63,32 @@ type Probe struct {
 	sha, load []byte
 	// layouts holds the key positions from keyLayouts, or nil if the probe is the variant for single-key commands.
 	layouts []byte
+	// readOnly is set for a rehearsal.
+	readOnly bool
 }
 
 // NewProbe wraps a script without changing its flags or line numbers. known supplies the key positions of commands.
 func NewProbe(script []byte, compiled Compiled, known *command.Catalog) *Probe {
-	p := &Probe{script: bytes.Clone(script)}
 	shebang, body := cutShebang(script)
-	alias, wrapper := "redis", oneKeyProbe
+	alias := "redis"
 	if compiled == CompilesOnValkey {
 		alias = "server"
 	}
+	return (&Probe{script: bytes.Clone(script)}).wrap(string(shebang), body, alias, "", known)
+}
+
+// NewRehearsal returns a probe that runs a script without its writes. The server enforces that, so it needs Redis 7.
+func NewRehearsal(script []byte, known *command.Catalog) *Probe {
+	_, body := cutShebang(script) // its flags would keep the server from running the script read-only
+	return (&Probe{script: bytes.Clone(script), readOnly: true}).wrap("", body, "server", rehearsal+" ", known)
+}
+
+func (p *Probe) wrap(shebang string, body []byte, alias, prelude string, known *command.Catalog) *Probe {
+	wrapper := oneKeyProbe
 	if layouts, oneKey := keyLayouts(body, known); !oneKey {
 		p.layouts, wrapper = layouts, generalProbe
 	}
-	p.text = fmt.Appendf(nil, "%slocal script = function(redis, %s, ...) %s\nend %s", shebang, alias, body, wrapper)
+	p.text = fmt.Appendf(nil, "%slocal script = function(redis, %s, ...) %s\nend %s%s", shebang, alias, body, prelude, wrapper)
 	p.sha, p.load = []byte(SHA(p.text)), resp.AppendCommandStrings(nil, "SCRIPT", "LOAD", string(p.text))
 	return p
 }
@@ -131,15 +147,17 @@ func keyLayouts(script []byte, known *command.Catalog) (layouts []byte, oneKey b
 	return layouts, !indirect && bytes.Count(layouts, []byte(":1,1,")) == len(named)
 }
 
-// Request returns the command that replaces a script call and, for EVALSHA, the SCRIPT LOAD that must precede it. The command name
-// is unchanged, because the caller's ACL may allow no other. The probe reports only one of the keys that start with prefix.
+// Request returns the command that replaces a script call and, for EVALSHA, the SCRIPT LOAD that must precede it. Except in a rehearsal,
+// the command name is unchanged, because the caller's ACL may allow no other. The probe reports only one of the keys that start with prefix.
 func (p *Probe) Request(call [][]byte, prefix string) (load, frame []byte) {
 	args := slices.Clone(call)
 	if p.layouts != nil {
 		args = append(args, p.layouts)
 	}
 	args = append(args, []byte(prefix))
-	if args[1] = p.text; command.Lookup(call[0]).Flags.Has(command.FlagScript) {
+	if args[1] = p.text; p.readOnly {
+		args[0] = []byte("EVAL_RO")
+	} else if command.Lookup(call[0]).Flags.Has(command.FlagScript) {
 		args[1], load = p.sha, p.load
 	}
 	return load, resp.AppendCommand(nil, args...)

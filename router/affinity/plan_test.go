@@ -1,0 +1,193 @@
+package affinity
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"codis/raftstore/topology"
+)
+
+// planner plays the leader of a cluster in which no keys have to move.
+type planner struct {
+	*topology.State
+	jobs int
+}
+
+func newPlanner() *planner {
+	s := topology.NewState()
+	s.ClusterID, s.Format = "test", topology.StateFormat
+	for i := range s.Slots {
+		s.Slots[i] = topology.Slot{Phase: topology.PhaseServing, Group: 1}
+	}
+	return &planner{State: s}
+}
+
+func (p *planner) apply(t *testing.T, body topology.Body) {
+	t.Helper()
+	next, outcome := topology.Apply(p.State, p.Epoch+1, topology.Command{Body: body})
+	if outcome.Err() != nil {
+		t.Fatalf("%+v: %v", body, outcome.Err())
+	}
+	p.State = next
+}
+
+func (p *planner) serve(t *testing.T, d Demand) error {
+	t.Helper()
+	for range 5 {
+		step, err := Plan(p.State, p.Placement(), d)
+		if step == nil || err != nil {
+			return err
+		}
+		if !step.Pinned {
+			step.Rule.Slot, _ = p.SlotForRule(1)
+		}
+		p.apply(t, topology.RuleAdd{Rule: step.Rule, Replace: true})
+		p.jobs++
+	}
+	t.Fatalf("demand %+v does not converge: %s", d, p)
+	return nil
+}
+
+// String lists the rules by slot.
+func (p *planner) String() string {
+	bySlot := map[int][]string{}
+	for _, r := range p.Rules {
+		text := strings.Join(r.Prefixes, " ")
+		if text == "" {
+			text = "*"
+		}
+		if r.DB != nil && *r.DB > 0 {
+			text = fmt.Sprintf("%d/(%s)", *r.DB, text)
+		}
+		bySlot[r.Slot] = append(bySlot[r.Slot], text)
+	}
+	var texts []string
+	for _, rules := range bySlot {
+		slices.Sort(rules)
+		texts = append(texts, strings.Join(rules, " + "))
+	}
+	slices.Sort(texts)
+	return strings.Join(texts, " | ")
+}
+
+// useOf parses keys such as a:1 and 2/a:1, which is in database 2.
+func useOf(keys ...string) Use {
+	u := Use{Kind: topology.AffinityCommand}
+	for _, key := range keys {
+		db := 0
+		if number, name, ok := strings.Cut(key, "/"); ok {
+			db, _ = strconv.Atoi(number)
+			key = name
+		}
+		u.Keys = append(u.Keys, Key{db, []byte(key)})
+	}
+	return u
+}
+
+func TestPlan(t *testing.T) {
+	// A step is a request, or changes the rules, the user or the limit. A request may end with the reason for its refusal.
+	for _, c := range []struct{ name, steps, want string }{
+		{"one request gets its keys", "keys 1 2", "1{} 2{}"},
+		{"the same request needs nothing more", "keys a:1 a:2, keys a:2 a:1, keys a:1 a:2", "a:1{} a:2{}"},
+		{"a second one extends the rule", "keys a:1 a:2, keys a:2 a:3", "a:1{} a:2{} a:3{}"},
+		{"the third gets the family", "keys a:1 a:2, keys a:3 a:4, keys a:5 a:6", "a:"},
+		{"unrelated requests stay narrow", "keys a b, keys c d, keys 1 2, keys e:1 e:2", "1{} 2{} | a{} b{} | c{} d{} | e:1{} e:2{}"},
+		{"keys that start with an ID get the database", "script bull:a:x bull:a:y, keys 1 2, keys 3 4, keys 5 6", "*"},
+		{"another family does not count as a repetition", "script bull:a:x bull:a:y, keys 1 2", "1{} 2{} | bull:a:"},
+		{"siblings converge", "keys u:ann:a u:ann:b, keys u:bob:a u:bob:b, keys u:eve:a u:eve:b, keys u:joe:a u:joe:b", "u:"},
+		{"words converge", "keys a b, keys c d, keys e f, keys g h, keys i j, keys k l, keys m n, keys o p, keys q r", "*"},
+		{"a tag stands for its keys", "keys x{a}y {b}", "a{} b{}"},
+		{"a script gets its family", "script q:1 q:2", "q:"},
+		{"a script does not start with a database", "script 1 2", "1{} 2{}"},
+		{"undeclared keys may need the database", "undeclared 1 2", "*"},
+		{"databases share a slot", "keys a:1 a:2, keys 1/b:1 1/b:2, keys a:1 1/b:1", "1/(b:) + a:"},
+		{"a database rule is joined", "undeclared 1 2, keys k 1/k", "* + 1/(k{})"},
+		{"an operator's rule is joined", "add jobs:, keys jobs:1 done:1", "done:1{} + jobs:"},
+		{"a joined rule keeps its slot", "add jobs:, keys jobs:1 done:1, keys done:1 done:2, keys done:3 done:4", "done: + jobs:"},
+		{"operators' rules are not merged", "add a:, add b:, keys a:1 b:1 !separate rules", "a: | b:"},
+		{"an operator's rule is not widened", "add a:1, script a:2 a:3 !overlap rule", "a:1"},
+		{"an operator's rule replaces automatic ones", "keys a:1 a:2, keys a:3 a:4, add a:", "a:"},
+		{"a deleted rule does not return", "script a:1 a:2, del, script a:1 a:2 !deleted, keys a:3 b:1 !deleted, keys b:1 b:2", "b:1{} b:2{}"},
+		{"deleted keys do not block their family", "keys a:1 a:2, del, keys a:1 a:2 !deleted, script a:3 a:4", "a:"},
+		{"narrower rules follow a deleted database", "undeclared 1 2, del, undeclared 1 2 !deleted, script a:1 a:2", "a:"},
+		{"an operator can add it again", "script a:1 a:2, del, add a:, keys a:1 b:1", "a: + b:1{}"},
+		{"a user's patterns clip the family", "user t:42:, script t:42:a t:42:b", "t:42:"},
+		{"they also clip a database", "user 1 2, undeclared 11 22", "1 2"},
+		{"other patterns allow only the keys", "user, keys a:1 a:2, keys a:3 a:4, keys a:5 a:6, undeclared a:7 a:8 !key patterns", "a:1{} a:2{} | a:3{} a:4{} | a:5{} a:6{}"},
+		{"a user does not move the keys of others", "script a:1 b:1, user a: c:, script a:1 c:1", "a: b: + c:"},
+		{"the number is limited", "limit 2, keys a:1 a:2, keys b:1 b:2, keys c:1 c:2 !colocate-max-rules, keys a:2 a:3", "a:1{} a:2{} a:3{} | b:1{} b:2{}"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			p, origin := newPlanner(), Origin{}
+			for step := range strings.SplitSeq(c.steps, ", ") {
+				step, refusal, _ := strings.Cut(step, " !")
+				switch args := strings.Fields(step); args[0] {
+				case "add":
+					slot, _ := p.SlotForRule(1)
+					p.apply(t, topology.RuleAdd{Rule: topology.Rule{Name: fmt.Sprint("own", p.Epoch), Prefixes: args[1:], Slot: slot}})
+				case "del":
+					p.apply(t, topology.RuleDel{Name: p.Rules[0].Name, Decline: true})
+				case "user":
+					origin.Reach = args[1:]
+				case "limit":
+					p.apply(t, topology.SettingSet{Name: "colocate-max-rules", Value: args[1]})
+				default:
+					d := NewDemand(useOf(args[1:]...), origin)
+					d.Script, d.Open = args[0] == "script", args[0] == "undeclared"
+					if err := p.serve(t, d); (err == nil) != (refusal == "") || err != nil && !strings.Contains(err.Error(), refusal) {
+						t.Fatalf("%s: got %v, want %q; the rules are %s", step, err, refusal, p)
+					}
+				}
+			}
+			if got := p.String(); got != c.want {
+				t.Errorf("got rules %s, want %s", got, c.want)
+			}
+		})
+	}
+}
+
+// Whatever the requests, each ends up in one slot and stays there, a user's rules stay within its reach, and the jobs are few.
+func TestPlanKeepsKeysTogether(t *testing.T) {
+	shapes := []string{"job:%d", "job:%d:log", "user:n%cx:cart", "%d", "list%d", "{%d}a", "x{tag:%d}", "app:a:%d", "app:b:%d", "1/job:%d", "\xff%d", "a b%d"}
+	for seed := range uint64(200) {
+		random, p, origin := rand.New(rand.NewPCG(seed, 0)), newPlanner(), Origin{}
+		var own []string
+		for range 1 + random.IntN(3) {
+			own = append(own, shapes[random.IntN(len(shapes))])
+		}
+		if seed%4 == 0 {
+			own, origin.Reach = []string{"app:a:%d", "user:n%cx:cart"}, Reach{"app:a:", "user:n"}
+		}
+		var served []Use
+		for range 200 {
+			var keys []string
+			for range 2 + random.IntN(2) {
+				keys = append(keys, fmt.Sprintf(own[random.IntN(len(own))], 'a'+random.IntN(26)))
+			}
+			if use := useOf(keys...); use.Slot(p.Placement()) == SeveralSlots {
+				if err := p.serve(t, NewDemand(use, origin)); err == nil {
+					served = append(served, use)
+				} else if !slices.Contains(own, "1/job:%d") {
+					t.Fatalf("seed %d: %q: %v; the rules are %s", seed, keys, err, p)
+				}
+			}
+		}
+		for _, use := range served {
+			if use.Slot(p.Placement()) == SeveralSlots {
+				t.Fatalf("seed %d: %q are in several slots under %s", seed, use.Keys, p)
+			}
+		}
+		for _, r := range p.Rules {
+			if slices.ContainsFunc(keysOf(r), func(k topology.KeyPrefix) bool { return !origin.Reach.includes(k.Prefix) }) {
+				t.Fatalf("seed %d: rules %s reach beyond %q", seed, p, origin.Reach)
+			}
+		}
+		if p.jobs > 12 {
+			t.Errorf("seed %d: %q took %d jobs: %s", seed, own, p.jobs, p)
+		}
+	}
+}

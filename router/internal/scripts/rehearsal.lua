@@ -1,0 +1,20 @@
+-- Precedes probe.lua in a rehearsal, which the server runs read-only. A command that it refuses gets a plausible reply, so that the
+-- script goes on to name its other keys. Those replies can keep a loop from ending, hence the limit.
+
+local pcallOf, calls = redis.pcall, 0
+local reads = {
+	lpop = {'lindex', 0}, rpop = {'lindex', -1}, rpoplpush = {'lindex', -1}, spop = {'srandmember'}, getdel = {'get'}, getset = {'get'}, getex = {'get'},
+	zpopmin = {'zrange', 0, 0, 'withscores'}, zpopmax = {'zrange', -1, -1, 'withscores'}
+}
+local function rehearse(name, ...)
+	calls = calls + 1
+	if calls > 1000 then error('the rehearsal has ended') end
+	local reply = pcallOf(name, ...)
+	if type(reply) ~= 'table' or not reply.err then return reply end
+	local key, _, side = ...
+	name = string.lower(tostring(name))
+	if name == 'lmove' then name = string.lower(tostring(side)) == 'left' and 'lpop' or 'rpop' end
+	if reads[name] then return pcallOf(reads[name][1], key, unpack(reads[name], 2)) end
+	return 1
+end
+local redis = setmetatable({call = rehearse, pcall = rehearse}, {__index = redis})
