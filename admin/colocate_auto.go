@@ -295,10 +295,16 @@ func (o *Ops) homesFor(ctx context.Context, s *topology.State, step affinity.Ste
 		homes = []int{step.Rule.Slot}
 	}
 	health, share := o.cfg.Health(), int64(s.Settings.Int("colocate-max-share"))
+	probed := true
 	homes = slices.DeleteFunc(homes, func(slot int) bool {
 		h := health[s.Groups[s.Slots[slot].Group].Master]
-		return total > cmp.Or(h.MaxMemory, h.HostMemory())*share/100
+		memory := cmp.Or(h.MaxMemory, h.HostMemory())
+		probed = probed && h.Memory > 0
+		return total > memory*share/100 && (memory > 0 || h.Memory <= 0) // some hosted servers report no limit
 	})
+	if len(homes) == 0 && !probed {
+		return nil, nil, errNotNow
+	}
 	if len(homes) == 0 {
 		return nil, nil, fmt.Errorf("it would hold %s, more than %d%% of a server's memory (colocate-max-share)", bytesize.Format(total), share)
 	}

@@ -136,8 +136,9 @@ func (o *Ops) jobView(j topology.Job) Job {
 	v := Job{ID: j.ID, Rule: j.Rule, Kind: string(j.Kind), State: string(j.State), SlotsTotal: p.SlotsTotal, SlotsDone: p.SlotsDone, Keys: p.Keys, Bytes: p.Bytes,
 		KeysPerSecond: int64(math.Round(p.KeysPerSecond)), Live: known, Reason: Text(j.Reason), Who: j.Who, CreatedAt: j.CreatedAt, EndedAt: orNull(j.EndedAt),
 		Options: JobOptions{Consent: j.Options.Consent, KeysPerSecond: j.Options.KeysPerSecond, BytesPerSecond: j.Options.BytesPerSecond}, Moves: j.Moves}
-	if auto, ok := o.cfg.Store.State().AutomaticJob(); ok {
-		v.Automatic = auto.ID == j.ID
+	if j.Rule != "" {
+		auto, ok := o.cfg.Store.State().AutomaticJob()
+		v.Automatic = ok && auto.ID == j.ID
 	}
 	if p.ETA >= 0 {
 		left := int64(p.KeysPerSecond * float64(p.ETA))

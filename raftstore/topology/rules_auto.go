@@ -75,7 +75,8 @@ func (s *State) accept(r Rule) {
 // since returns the format that the rule's own fields need.
 func (r Rule) since() Format {
 	switch {
-	case r.Auto != nil || slices.ContainsFunc(r.Prefixes, func(p string) bool { return strings.HasSuffix(p, Exact) }):
+	case r.Auto != nil || slices.ContainsFunc(r.former(), func(f Rule) bool { return f.Auto != nil }),
+		slices.ContainsFunc(r.Prefixes, func(p string) bool { return strings.HasSuffix(p, Exact) }):
 		return AutoRulesFormat
 	case r.Replaces != nil:
 		return 7

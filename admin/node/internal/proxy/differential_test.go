@@ -64,6 +64,8 @@ type differential struct {
 type features struct {
 	migrating, oneGroup, hotKeys, split, rule, events bool
 	scriptKeys                                        string
+	// automatic is set if requests need automatic rules.
+	automatic bool
 	// restricted is the number of clients that log in as a restricted user.
 	restricted int
 }
@@ -71,7 +73,7 @@ type features struct {
 // drawFeatures takes the layout and the hot-key cache from the seed's low bits, so that a few seeds cover their combinations.
 func drawFeatures(seed uint64, r *rand.Rand) features {
 	return features{migrating: seed&1 != 0, hotKeys: seed&2 != 0, oneGroup: seed&5 == 4, split: r.IntN(2) == 0, rule: r.IntN(2) == 0, events: r.IntN(3) > 0,
-		scriptKeys: []string{"warn", "warn", "allow", "deny"}[r.IntN(4)], restricted: r.IntN(4)}
+		scriptKeys: []string{"warn", "warn", "allow", "deny"}[r.IntN(4)], restricted: r.IntN(4), automatic: seed%8 > 4 || seed%8 == 0}
 }
 
 func newDifferential(t *testing.T, seed uint64) *differential {
@@ -87,7 +89,7 @@ func newDifferential(t *testing.T, seed uint64) *differential {
 		groups = append(groups, []string{resptest.StartRedis(t).Addr})
 	}
 	nodetest.Form(t, c.Addrs(), groups...)
-	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "flush-commands", "yes", "script-keys", d.scriptKeys)
+	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "flush-commands", "yes", "colocate-max-jobs", "1000", "script-keys", d.scriptKeys)
 	if d.split {
 		nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "transactions", "split")
 	}
@@ -203,7 +205,7 @@ func (d *differential) same(w *twin, lines ...string) {
 	d.send(w.node, lines...)
 	got := d.read(w.node, n)
 	for i, reply := range got {
-		if d.migrating && lines[i] == "EXEC" && (reply == "*-1\r\n" || reply == "_\r\n") { // a cutover aborts a WATCH
+		if (d.migrating || d.automatic) && lines[i] == "EXEC" && (reply == "*-1\r\n" || reply == "_\r\n") { // a cutover aborts a WATCH
 			lines[i], got[i] = "DISCARD", "+OK\r\n"
 		}
 	}
@@ -280,6 +282,13 @@ func (d *differential) featured() []string {
 	if d.oneGroup && d.scriptKeys != "deny" {
 		templates = append(templates, "GET {a}1; "+scriptSet+"1 {q}x {a}1 #; GET {a}1")
 	}
+	if d.automatic {
+		templates = append(templates, "SET x:? #; RENAME x:? x:n#; GET x:?", "UNWATCH; MULTI; INCR y?; RPUSH z:? #; LLEN z:?; EXEC", "SADD s:? #; SINTERCARD 2 s:0 s:1",
+			"WATCH w:? v:?; MULTI; INCR w:?; INCR v:?; EXEC", `EVAL "return redis.call('incr', KEYS[1]) + redis.call('incr', KEYS[2])" 2 e:? y?`)
+	}
+	if d.automatic && d.scriptKeys == "warn" {
+		templates = append(templates, `SET u:? #; EVAL "redis.call('incr', KEYS[1]) return redis.call('incr', ARGV[1])" 1 k:? u:?; GET u:?`)
+	}
 	return d.pick(templates...)
 }
 
@@ -351,7 +360,7 @@ func (d *differential) compareEvents() {
 		for slices.ContainsFunc(last, func(key string) bool { return events["__keyspace@0__:"+key] == nil }) {
 			message, _, _ := resp.ParseReply([]byte(d.read(c, 1)[0]))
 			// Redis 7.0 does not replicate a consumer that has read nothing, so the target of a migration may create it again.
-			if channel, event := message.Array[2].Text(), message.Array[3].Text(); !d.migrating || event != "xgroup-createconsumer" {
+			if channel, event := message.Array[2].Text(), message.Array[3].Text(); !d.migrating && !d.automatic || event != "xgroup-createconsumer" {
 				events[channel] = append(events[channel], event)
 			}
 		}
@@ -367,7 +376,7 @@ func (d *differential) compareEvents() {
 
 func (d *differential) compareData() {
 	for db := range 2 {
-		d.same(d.observer, fmt.Sprint("SELECT ", db), "MGET {a}0 {a}1 {b}0 {b}1 {c}0 {c}1 r:0 r:1", "HMGET {a}h f0 f1", "ZRANGE {q}z 0 -1", "XRANGE {q}s - +", "XPENDING {q}s g0", "XPENDING {q}s g1")
+		d.same(d.observer, fmt.Sprint("SELECT ", db), "MGET {a}0 {a}1 {b}0 {b}1 {c}0 {c}1 r:0 r:1 x:0 x:1 y0 y1 w:0 w:1 v:0 v:1 e:0 e:1 k:0 k:1 u:0 u:1", "HMGET {a}h f0 f1", "ZRANGE {q}z 0 -1", "XRANGE {q}s - +", "XPENDING {q}s g0", "XPENDING {q}s g1")
 		for _, list := range []string{"{a}1", "{q}hi", "{q}lo", "{q}in", "{q}out"} {
 			d.same(d.observer, "LRANGE "+list+" 0 -1")
 		}

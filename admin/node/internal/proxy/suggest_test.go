@@ -17,6 +17,7 @@ import (
 func TestSuggestedRulesAllowGrowth(t *testing.T) {
 	t.Parallel()
 	c := nodetest.NewCluster(t, 2, []string{resptest.StartRedis(t).Addr})
+	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "colocate", "suggest")
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "ADD", "2", resptest.StartRedis(t).Addr)
 	refused := func(line, want string) {
 		t.Helper()
@@ -53,6 +54,7 @@ func TestSuggestedRulesAllowGrowth(t *testing.T) {
 func TestNewScriptPausesMigration(t *testing.T) {
 	t.Parallel()
 	c := nodetest.NewCluster(t, 1, []string{resptest.StartRedis(t).Addr})
+	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "colocate", "suggest")
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "ADD", "2", resptest.StartRedis(t).Addr)
 	fill := []string{"MSET"}
 	for i := range 20000 {
@@ -70,9 +72,10 @@ func TestNewScriptPausesMigration(t *testing.T) {
 	})
 }
 
-// twoGroups starts a node with two groups. It returns the node's address and a function that runs a job to completion.
+// twoGroups starts a node with two groups and colocate suggest. It returns the node's address and a function that runs a job to completion.
 func twoGroups(t *testing.T) (addr string, run func(line string)) {
 	c := nodetest.NewCluster(t, 1, []string{resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
+	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "colocate", "suggest")
 	return c.Addr(0), func(line string) {
 		t.Helper()
 		job := nodetest.Do(t, c.Addr(0), strings.Fields(line)...).Int

@@ -1,0 +1,305 @@
+package proxy_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"codis/admin"
+	"codis/admin/node/internal/nodetest"
+	"codis/raftstore/topology"
+	"codis/router/resp"
+	"codis/router/resp/resptest"
+)
+
+// auto is a cluster with colocate auto. Its commands go to the last node, which is a follower if there are several.
+type auto struct {
+	*nodetest.Cluster
+	t       *testing.T
+	addr    string
+	servers []*resptest.Server
+}
+
+func newAuto(t *testing.T, nodes, groups int) *auto {
+	t.Parallel()
+	a := &auto{t: t}
+	var addrs [][]string
+	for range groups {
+		a.servers = append(a.servers, resptest.StartRedis(t))
+		addrs = append(addrs, []string{a.servers[len(addrs)].Addr})
+	}
+	a.Cluster = nodetest.NewCluster(t, nodes, addrs...)
+	a.addr = a.Addr(nodes - 1)
+	nodetest.RelaxTimeouts(t, a.addr)
+	return a
+}
+
+// try sends a pipeline, whose commands are separated by semicolons, and returns the last reply or the first error.
+func try(t *testing.T, client *resp.Client, lines string) string {
+	t.Helper()
+	var commands [][]string
+	for line := range strings.SplitSeq(lines, "; ") {
+		commands = append(commands, strings.Fields(line))
+	}
+	replies, err := client.Pipeline(t.Context(), commands...)
+	if err != nil {
+		return err.Error()
+	}
+	for _, reply := range replies {
+		if reply.Err() != nil {
+			return reply.Err().Error()
+		}
+	}
+	return strings.TrimSpace(nodetest.Flat(replies[len(replies)-1]))
+}
+
+func (a *auto) do(lines string) string {
+	a.t.Helper()
+	client := nodetest.DialNode(a.t, a.addr)
+	defer client.Close()
+	return try(a.t, client, lines)
+}
+
+func (a *auto) want(lines string, parts ...string) {
+	a.t.Helper()
+	nodetest.WantText(a.t, a.do(lines), parts...)
+}
+
+func (a *auto) job(line string) int64 { return nodetest.Do(a.t, a.addr, strings.Fields(line)...).Int }
+
+func (a *auto) state() *topology.State { return a.Nodes[0].Store().State() }
+
+func (a *auto) wantRules(want string) {
+	a.t.Helper()
+	var got []string
+	for _, r := range a.state().Rules {
+		got = append(got, r.Prefixes...)
+	}
+	if text := strings.Join(slices.Sorted(slices.Values(got)), " "); text != want {
+		a.t.Fatalf("got rules %q, want %q", text, want)
+	}
+}
+
+func (a *auto) fill(prefix string, n int, value string) {
+	mset := []string{"MSET"}
+	for i := range n {
+		mset = append(mset, fmt.Sprint(prefix, i), value)
+	}
+	nodetest.Do(a.t, a.addr, mset...)
+}
+
+func (a *auto) await(what string, ok func(*topology.State) bool) {
+	a.t.Helper()
+	resptest.WaitFor(a.t, what, func() bool { return ok(a.state()) })
+}
+
+func TestAutomaticRulesStartNarrow(t *testing.T) {
+	a := newAuto(t, 2, 3)
+	a.fill("user:", 300, "v")
+	a.want("CLIENT SETNAME shell; RENAME user:1 user:20; GET user:20", "v")
+	a.wantRules("user:1{} user:20{}")
+	var rules []admin.Rule
+	nodetest.Must(t, json.Unmarshal([]byte(a.do("CODIS.JSON CODIS.COLOCATE LIST")), &rules))
+	if r := rules[0]; !r.Automatic || r.Command != "RENAME" || !strings.HasPrefix(string(r.Client), "shell@") || *r.Keys != 1 {
+		t.Errorf("got rule %+v", r)
+	}
+	a.want("CODIS.HISTORY", "shell@", " via n2", "automatic co-location rule "+rules[0].Name+" for RENAME")
+	for i := 100; i < 200; i++ {
+		a.want(fmt.Sprintf("MULTI; RENAME user:%d user:%d; INCR user:count; EXEC", i, i+1000), fmt.Sprint(i-99))
+	}
+	a.wantRules("user:")
+	if jobs := len(a.state().Jobs); jobs != 3 {
+		t.Errorf("converged in %d jobs, want 3", jobs)
+	}
+	a.want("RPUSH in x; BLMOVE in out LEFT LEFT 0", "x")
+	a.want("RPUSH ids 1 2; MSET weight_1 9 weight_2 8; SORT ids BY weight_* LIMIT 0 1", "2")
+	a.want("SET user:moved 7; MOVE user:moved 1; SELECT 1; GET user:moved", "7")
+	a.want("SELECT 2; SET a 1; SET b 1; MULTI; DBSIZE; EXEC", "2")
+	if left := a.do("CODIS.COLOCATE SUGGEST") + a.do("CODIS.FSCK"); strings.Trim(left, "[]") != "" {
+		t.Errorf("left to an operator: %s", left)
+	}
+}
+
+func TestScriptsGetTheirRulesBeforeTheyRun(t *testing.T) {
+	resptest.Needs(t, 7, 0)
+	a := newAuto(t, 1, 3)
+	a.fill("job:", 30, "payload")
+	// The first access of an undeclared key is a read that follows a write, and depends on its reply.
+	const take = "local id = redis.call('lpop', KEYS[1]) redis.call('incr', KEYS[1]..':taken') return redis.call('get', 'job:'..id)"
+	var workers sync.WaitGroup
+	for i := range 30 {
+		a.want(fmt.Sprint("RPUSH queue ", i))
+	}
+	for range 30 {
+		workers.Go(func() {
+			if reply, err := nodetest.Try(t, a.addr, "EVAL", take, "1", "queue"); err != nil || reply.Text() != "payload" {
+				t.Errorf("got %q, %v", reply.Text(), err)
+			}
+		})
+	}
+	workers.Wait()
+	a.want("GET queue:taken", "30")
+	a.wantRules("job: queue")
+
+	subscriber := nodetest.DialNode(t, a.addr)
+	try(t, subscriber, "SUBSCRIBE news")
+	sha := nodetest.Do(t, a.addr, "SCRIPT", "LOAD", "#!lua\nredis.call('publish', 'news', 'x') return redis.call('incr', ARGV[1])").Text()
+	a.want("SET count:7 10; MULTI; EVALSHA "+sha+" 1 other:1 count:7; EXEC", "11")
+	a.want("EVAL return(redis.call('publish','news','last')) 1 other:1") // from the same server, so it arrives last
+	for _, want := range []string{"x", "last"} {
+		if message, err := subscriber.Receive(t.Context()); err != nil || message.Array[2].Text() != want {
+			t.Errorf("got %s, %v; want %s", nodetest.Flat(message), err, want)
+		}
+	}
+
+	// A function cannot be rehearsed, so its rule follows its first call.
+	nodetest.Do(t, a.addr, "FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('hit', function(k) return redis.call('incr', k[1]..':hits') end)")
+	hits := ""
+	a.await("the function's rule", func(s *topology.State) bool {
+		hits = a.do("FCALL hit 1 page")
+		_, running := s.RuleJob()
+		return !running && s.Placement().Covering(0, []byte("page:hits")) != nil
+	})
+	a.want("GET page:hits", hits)
+}
+
+func TestWatchSurvivesItsRule(t *testing.T) {
+	a := newAuto(t, 1, 3)
+	for i := range 6 { // each rule moves some of these keys
+		a.want(fmt.Sprintf("SELECT %d; HSET w%d f v; EXPIRE w%[2]d 100; WATCH w%[2]d; WATCH also%[2]d; MULTI; INCRBY n%[2]d 42; EXEC", i, i), "42")
+	}
+	a.want("CODIS.CONFIG SET migrate-keys-per-second 1")
+	a.fill("{slow}", 20, "v")
+	a.fill("{slower}", 30, "v")
+	client, done := nodetest.DialNode(t, a.addr), make(chan string)
+	try(t, client, "WATCH {slow}1; MULTI; SET {slower}1 lost")
+	go func() { done <- try(t, client, "EXEC") }()
+	a.await("the job", func(s *topology.State) bool { _, running := s.AutomaticJob(); return running })
+	a.want("SET {slow}1 changed; CODIS.CONFIG RESET migrate-keys-per-second")
+	if reply := <-done; strings.Contains(reply, "OK") {
+		t.Errorf("EXEC missed a change: %s", reply)
+	}
+	a.want("GET {slower}1", "v")
+}
+
+func TestSlowAutomaticJob(t *testing.T) {
+	a := newAuto(t, 2, 2)
+	a.fill("q:", 200, "v")
+	a.want("CODIS.CONFIG SET migrate-keys-per-second 1 hold-deadline 100ms")
+	a.want("EVAL return(redis.call('incr',KEYS[1])) 2 q:a q:d", "TRYAGAIN", "nothing was run")
+	a.await("the job", func(s *topology.State) bool { _, running := s.AutomaticJob(); return running })
+	a.want("MULTI; INCR q:a; INCR other; EXEC", "TRYAGAIN", "nothing was run")
+	migrated := make(chan string)
+	go func() { migrated <- a.do("CODIS.MIGRATE 0 9 2") }()
+	a.want("CODIS.CONFIG SET migrate-keys-per-second 0 hold-deadline 15s")
+	if reply := <-migrated; strings.Trim(reply, "0123456789") != "" {
+		t.Errorf("the migration did not wait for the rule: %s", reply)
+	}
+	a.want("EVAL return(redis.call('incr',KEYS[1])) 2 q:a q:d", "1")
+}
+
+func TestAutomaticRuleInterruptsMigration(t *testing.T) {
+	a := newAuto(t, 2, 3)
+	a.fill("k:", 1000, "v")
+	a.fill("q:", 1000, "v")
+	job := a.job("CODIS.MIGRATE 0 1023 3 KEYS 5")
+	a.await("a batch", func(s *topology.State) bool { return len(s.Jobs[uint64(job)].Batches) > 0 })
+	for i := range 5 {
+		a.want(fmt.Sprintf("RENAME q:%d q:%d", i, i+1000), "OK")
+	}
+	if a.wantRules("q:"); a.state().Jobs[uint64(job)].State != topology.JobRunning {
+		t.Fatal("the migration has ended")
+	}
+	a.want(fmt.Sprint("CODIS.JOB ", job, " LIMIT KEYS 1000000"), "OK")
+	nodetest.WaitDone(t, a.addr, job)
+	if keys := nodetest.ClientKeys(t, a.servers[2]); keys != 2000 || strings.Trim(a.do("CODIS.FSCK"), "[]") != "" {
+		t.Errorf("the target has %d of 2000 keys; fsck reports %s", keys, a.do("CODIS.FSCK"))
+	}
+}
+
+func TestAutomaticRuleOutlastsFailover(t *testing.T) {
+	t.Parallel()
+	pair := nodetest.Replicated(t, 1)
+	a := &auto{t: t, Cluster: nodetest.NewCluster(t, 3, []string{resptest.StartRedis(t).Addr}, nodetest.AddrsOf(pair))}
+	a.addr = a.Addr(2)
+	a.want("CODIS.CONFIG SET hold-deadline 1m down-after 500ms")
+	a.fill("q:", 100, "v")
+	nodetest.WaitText(t, a.addr, "CODIS.GROUPS", "failover yes")
+	resptest.WaitFor(t, "the replica", func() bool { return nodetest.ClientKeys(t, pair[1]) == nodetest.ClientKeys(t, pair[0]) })
+	pair[0].Kill()
+	a.want("EVAL return(redis.call('exists',KEYS[1],KEYS[2])) 2 q:1 q:2", "2")
+	a.want("DBSIZE", "100")
+}
+
+func TestAutomaticRulesAreBounded(t *testing.T) {
+	a := newAuto(t, 1, 2)
+	for _, server := range a.servers {
+		server.Do(t, "CONFIG", "SET", "maxmemory", "20mb")
+	}
+	a.fill("big:", 60, strings.Repeat("v", 100_000))
+	nodetest.WaitText(t, a.addr, "CODIS.JSON CODIS.INFO", `"size_bytes":20971520`)
+	a.want("EVAL return 2 big:1 big:2", "CROSSSLOT", "or run CODIS.COLOCATE ADD big PREFIX big:", "more than 25%", "colocate-max-share")
+	a.want("MULTI; SET a 1; SET b 1; EVAL return 0; EXEC; ACL SETUSER app on >pw ~t:42:* ~odd:*:x +@all role:read", "OK")
+	a.want("AUTH app pw; EVAL return(5) 2 t:42:a t:42:b", "5")
+	a.wantRules("a{} b{} t:42:")
+	if list := a.do("AUTH app pw; CODIS.COLOCATE LIST") + a.do("AUTH app pw; CODIS.HISTORY"); strings.Contains(list, "a{}") || !strings.Contains(list, "t:42:") {
+		t.Errorf("the user sees %s", list)
+	}
+	a.want("AUTH app pw; CODIS.EXPORT", "NOPERM")
+	a.want("CODIS.CONFIG SET colocate-max-jobs 2; MULTI; SET c 1; SET d 1; EXEC", "EXECABORT", "CROSSSLOT", "colocate-max-jobs")
+	a.want("EXISTS c d", "0")
+	a.want("CODIS.CONFIG SET colocate suggest colocate-max-jobs 100; RENAME a e", "CROSSSLOT")
+	a.wantRules("a{} b{} t:42:")
+}
+
+func TestOperatorOverridesAutomaticRules(t *testing.T) {
+	a := newAuto(t, 1, 2)
+	a.fill("q:", 100, "v")
+	a.want("EVAL return(1) 2 q:1 q:2; EVAL return(1) 2 r:a:1 r:a:2", "1")
+	nodetest.WaitDone(t, a.addr, a.job("CODIS.COLOCATE ADD wider PREFIX r:"))
+	a.want("CODIS.COLOCATE ADD narrower PREFIX q:1 DRYRUN", "is deleted first")
+	a.wantRules("q: r:")
+	nodetest.WaitDone(t, a.addr, a.job("CODIS.COLOCATE ADD narrower PREFIX q:1"))
+	a.wantRules("q:1 r:")
+	a.want("RENAME q:1 s:1; DBSIZE", "100")
+	a.wantRules("q:1 r: s:1{}")
+	nodetest.WaitDone(t, a.addr, a.job("CODIS.COLOCATE DEL "+a.state().Rules[0].Name+" SEPARATE"))
+	a.want("RENAME s:1 q:1", "CROSSSLOT", "an operator has deleted rule auto-")
+
+	a.fill("c:", 200, "v")
+	a.want("CODIS.CONFIG SET migrate-keys-per-second 1")
+	refused := make(chan string)
+	go func() { refused <- a.do("EVAL return(1) 2 c:1 c:2") }()
+	a.await("the job", func(s *topology.State) bool { _, running := s.AutomaticJob(); return running })
+	job, _ := a.state().AutomaticJob()
+	a.want(fmt.Sprint("CODIS.JOB ", job.ID, " CANCEL"))
+	nodetest.WantText(t, <-refused, "CROSSSLOT", "an operator has deleted")
+}
+
+func TestGrowthAppliesRecordedRules(t *testing.T) {
+	a := newAuto(t, 2, 1)
+	a.want("CODIS.GROUP ADD 2 " + resptest.StartRedis(t).Addr + "; ACL SETUSER app on >pw ~t:42:* +@all")
+	a.want("AUTH app pw; MSETNX t:42:a 1 t:42:b 2")
+	a.want("MULTI; MSET cache:1 a cache:2 b; EXPIRE cache:1 100; EXEC; EVAL return(redis.call('incr',KEYS[1]..':n')) 1 dramatiq", "1")
+	a.fill("big:", 60, strings.Repeat("v", 100_000))
+	a.servers[0].Do(t, "CONFIG", "SET", "maxmemory", "20mb")
+	nodetest.WaitText(t, a.addr, "CODIS.JSON CODIS.INFO", `"size_bytes":20971520`)
+	a.want("RENAME big:1 big:100; CODIS.REBALANCE", "BUSY", "colocate-max-share", "PREFIX big:")
+	a.want("CODIS.CONFIG SET colocate-max-share 50; CODIS.REBALANCE DRYRUN", "an automatic rule keeps together keys dramatiq*")
+	a.wantRules("")
+	nodetest.WaitDone(t, a.addr, a.job("CODIS.REBALANCE"))
+	a.wantRules("big: cache: dramatiq t:42:")
+	a.want("EVAL return(redis.call('incr',KEYS[1]..':n')) 1 dramatiq", "2")
+	a.want("CODIS.CONFIG GET transactions", "one-slot")
+}
+
+func TestWideAutomaticRuleIsReported(t *testing.T) {
+	a := newAuto(t, 1, 2)
+	a.want("EVAL return(1) 2 q:1 q:2", "1")
+	a.fill("q:", 12_000, "v")
+	a.fill("other:", 1000, "v")
+	nodetest.AwaitWarning(t, a.addr, "colocation-skew", "% of the keys")
+}
