@@ -101,7 +101,7 @@ func (b *leases) renew(ctx context.Context, r lease.Renewal) (granted, error) {
 	// lease length.
 	length := lease.TimesOf(b.leader.state()).Length
 	err := b.grant(arrived, length, r)
-	return granted{Lease: length, Copied: b.copied(r), Adopted: b.adopted()}, err
+	return granted{Lease: length, Copied: b.copied(r), Adopted: b.adopted(), Lapsed: b.lapsed()}, err
 }
 
 // adopted returns an epoch that every member has adopted, or 0 if some member has not reported in this term.

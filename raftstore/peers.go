@@ -25,6 +25,7 @@ type peerClient struct {
 	addresses *addresses
 	contacts  contacts
 	idle      idleConns
+	lapsed    lapsedNodes
 	// timedOut holds, by node ID, when a dial to a node at another site timed out, until a later one succeeds.
 	timedOut sync.Map
 }

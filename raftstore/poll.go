@@ -13,10 +13,10 @@ import (
 // pollIdleTimeout is how long a connection of PollNodes stays open without a query.
 const pollIdleTimeout = 2 * time.Second
 
-// PollNodes is AskNodes for frequent queries. It reuses connections, and retries on a new one if the node has closed the old
+// PollNodes is AskLeaseholders for frequent queries. It reuses connections, and retries on a new one if the node has closed the old
 // one, so a query may be delivered twice.
 func (s *Store) PollNodes(ctx context.Context, query ...string) iter.Seq[[]byte] {
-	return s.queryNodes(ctx, s.peers.poll, query)
+	return s.queryNodes(ctx, s.peers.poll, s.Lapsed(), query)
 }
 
 // poll is like call, but reuses connections.

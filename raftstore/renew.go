@@ -35,6 +35,8 @@ type granted struct {
 	Copied bool `json:"twin,omitempty"`
 	// Adopted is an epoch that every member has adopted; see lease.Past.Adopted.
 	Adopted uint64 `json:"adopted,omitempty"`
+	// Lapsed lists the members without a lease. An older leader sends none.
+	Lapsed []string `json:"lapsed,omitempty"`
 }
 
 func (rn *renewer) renewal() lease.Renewal {
@@ -111,6 +113,7 @@ func (rn *renewer) renewOnce(leaderChanged <-chan struct{}, sent int64, times le
 		rn.local.cloned.Store(rn.now())
 		rn.log.Error("another process was started with a copy of this node's directory; it was refused a lease", "id", rn.self.ID, "directory", rn.cfg.Dir)
 	}
+	rn.peers.lapsed.set(reply.Lapsed, sent-int64(times.Renew))
 	rn.lease.Extend(sent, reply.Lease)
 	rn.fsm.past.Adopted(reply.Adopted)
 	return nil

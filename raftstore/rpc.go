@@ -7,6 +7,7 @@ import (
 	"errors"
 	"iter"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -71,6 +72,7 @@ func (s *Store) serveRPC(from net.Listener, commands handlers) {
 	mux := redcon.NewServeMux()
 	for name, handle := range commands {
 		mux.HandleFunc(name, func(conn redcon.Conn, cmd redcon.Command) {
+			s.peers.lapsed.noteCall(callerOf(conn), s.now())
 			reply, err := handle(s.ctx, conn, cmd.Args[1:])
 			writeReply(conn, reply, err)
 		})
@@ -160,10 +162,10 @@ func (s *Store) serveAsk(_ context.Context, _ redcon.Conn, query [][]byte) (any,
 // AskNodes queries all other nodes concurrently and yields their replies as they arrive. It skips nodes that do not reply before
 // ctx ends, those at another site whose last dial has timed out, and old versions (state format 4) that do not support queries.
 func (s *Store) AskNodes(ctx context.Context, query ...string) iter.Seq[[]byte] {
-	return s.queryNodes(ctx, s.peers.call, query)
+	return s.queryNodes(ctx, s.peers.call, nil, query)
 }
 
-func (s *Store) queryNodes(ctx context.Context, call func(context.Context, string, ...string) ([]byte, error), query []string) iter.Seq[[]byte] {
+func (s *Store) queryNodes(ctx context.Context, call func(context.Context, string, ...string) ([]byte, error), skip, query []string) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		var queries sync.WaitGroup
@@ -172,7 +174,7 @@ func (s *Store) queryNodes(ctx context.Context, call func(context.Context, strin
 		replies := make(chan []byte)
 		missing := 0
 		for id := range s.state().Nodes {
-			if _, cut := s.peers.timedOut.Load(id); cut || id == s.self.ID { // clients must not wait for a dead link
+			if _, cut := s.peers.timedOut.Load(id); cut || id == s.self.ID || slices.Contains(skip, id) { // clients must not wait for a dead link
 				continue
 			}
 			missing++
