@@ -66,10 +66,9 @@ func (r *Router) admit(conn net.Conn, at listener) {
 		r.reject(conn)
 		return
 	}
-	id := r.nextID.Add(1)
-	l := r.loops[int(id)%len(r.loops)]
+	l := r.loops[r.nextLoop.Add(1)%int64(len(r.loops))]
 	s := &session{
-		l: l, id: id, reserved: reserved, discovery: discovery{port: at.port, version: r.nodes.Load().version},
+		l: l, id: r.clientIDs.next(time.Now()), reserved: reserved, discovery: discovery{port: at.port, version: r.nodes.Load().version},
 		addr: clientAddr(conn), localAddr: conn.LocalAddr().String(),
 	}
 	s.reset()

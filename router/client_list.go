@@ -30,7 +30,7 @@ type ClientList struct {
 // ClientInfo describes a client connection.
 type ClientInfo struct {
 	Node    string `json:"node"`
-	ID      int64  `json:"id" doc:"CLIENT ID on its node"`
+	ID      int64  `json:"id" doc:"CLIENT ID"`
 	Addr    string `json:"addr"`
 	Name    string `json:"name"`
 	User    string `json:"user"`

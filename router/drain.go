@@ -64,6 +64,7 @@ func (r *Router) Stop(ctx context.Context) error {
 	r.closeListeners()
 	if r.startedLoops {
 		r.closeClients(ctx, (*session).finish)
+		r.handOverScripts(ctx)
 	}
 	r.cancel()
 	r.wg.Wait()

@@ -139,6 +139,9 @@ func (l *loop) BeginRound() {
 	if l.lease = l.r.cfg.LeaseUntil(); !had && l.leased() {
 		l.recheckRecords()
 		l.doubtWrites(allGroups) // masters may have changed meanwhile
+		if l.index == 0 {
+			l.r.leaseAcquired()
+		}
 	}
 	if !l.hadLease && l.leased() {
 		l.hadLease = true

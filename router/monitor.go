@@ -55,7 +55,7 @@ func (m *monitoring) run(ctx context.Context) {
 // poll sends a query to all nodes, including this one, and returns the replies that arrive in time.
 func (m *monitoring) poll(ctx context.Context, query string) (replies [][]byte) {
 	r := m.s.l.r
-	replies = slices.Collect(queryPeers(ctx, r.cfg.PollNodes, query, m.id))
+	replies = slices.Collect(r.queryForClient(ctx, r.cfg.PollNodes, query, m.id))
 	return append(replies, r.Answer([][]byte{[]byte(query), []byte(m.id)}))
 }
 

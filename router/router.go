@@ -9,7 +9,6 @@ package router
 import (
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/maphash"
@@ -108,11 +107,15 @@ type Config struct {
 	// Colocate returns once the leader has put the keys of a demand in one slot, or with the reason why it will not. It returns
 	// context.DeadlineExceeded if that takes long. If it is nil, cross-slot requests are refused.
 	Colocate func(context.Context, affinity.Demand) error
-	// AskNodes sends a query to the Answer method of all other nodes' routers, and yields the replies as they arrive. It must be
-	// safe for concurrent use. It is nil if there are no other nodes.
+	// AskNodes sends a query to the Answer method of all other nodes' routers, except those that are Lapsed, and yields the replies
+	// as they arrive. It must be safe for concurrent use. It is nil if there are no other nodes.
 	AskNodes func(ctx context.Context, query ...string) iter.Seq[[]byte]
 	// PollNodes is like AskNodes for frequent queries that may be delivered twice. It defaults to AskNodes.
 	PollNodes func(ctx context.Context, query ...string) iter.Seq[[]byte]
+	// Lapsed, if non-nil, returns the IDs of the nodes that are known to have lost their lease.
+	Lapsed func() []string
+	// ScriptFile, if set, is the file that keeps the script cache from Stop to the next Start.
+	ScriptFile string
 	// TraceSample selects on average one in this many forwarded requests for Trace. Zero disables tracing. Trace runs on the loops
 	// and must not block.
 	TraceSample int
@@ -146,8 +149,10 @@ type Router struct {
 	// nodes lists the serving nodes for cluster-mode and Sentinel clients.
 	nodes       atomic.Pointer[nodes]
 	masterNames masterNames
-	// clients counts the open connections, and nextID allocates their IDs.
+	// clients counts the open connections, and nextLoop distributes them. nextID numbers the queries to other nodes.
 	clients          atomic.Int64
+	clientIDs        clientIDs
+	nextLoop         atomic.Int64
 	nextID           atomic.Int64
 	scripts          scripts.Cache
 	samples          masterinfo.Sampler
@@ -178,6 +183,8 @@ type Router struct {
 	failures password.Failures
 	// hadLease is set once this process has acquired a lease.
 	hadLease atomic.Bool
+	// newLease is signaled each time that it acquires one.
+	newLease chan struct{}
 	// token distinguishes this process's server connections from those of the node's earlier processes.
 	token string
 
@@ -240,6 +247,7 @@ func New(cfg Config, admin Admin) (*Router, error) {
 	r.samples.Dial, r.samples.Spawn, r.commands.Dial = r.dialTool, r.spawn, r.dialTool
 	r.token = strconv.FormatUint(rand.Uint64(), 36)
 	r.affinities, r.flushes.wake = affinity.NewRecorder(), make(chan struct{}, 1)
+	r.scripts.Unsent, r.newLease = make(chan struct{}, 1), make(chan struct{}, 1)
 	r.watchGrace = defaultWatchGrace
 	r.drainedEpochs = make([]uint64, cfg.Loops)
 	r.ctx, r.cancel = context.WithCancel(context.Background())
@@ -268,6 +276,10 @@ func (r *Router) location() routing.Location {
 // Start opens the listeners and runs the loops. A listen error names the flag that set the address.
 func (r *Router) Start(ctx context.Context) error {
 	r.startedLoops = true
+	r.restoreScripts()
+	if r.cfg.State != nil { // clients may connect before the first SetState
+		r.clientIDs.setRank(r.cfg.State().Nodes, r.cfg.NodeID)
+	}
 	for _, l := range r.loops {
 		r.running.Add(1)
 		go r.run(l)
@@ -313,6 +325,7 @@ func (r *Router) Start(ctx context.Context) error {
 	}
 	r.spawn(r.tick)
 	r.spawn(r.releaseMemory)
+	r.spawn(r.shareScripts)
 	if r.cfg.Propose != nil {
 		r.spawn(func(ctx context.Context) { r.affinities.Save(ctx, r.cfg.Propose) })
 		r.spawn(r.recordFlushes)
@@ -346,6 +359,7 @@ func (r *Router) SetState(s *topology.State) {
 	}
 	same := routing.SameRoutes(r.state, s) && r.state.Nodes[r.cfg.NodeID].Site == s.Nodes[r.cfg.NodeID].Site
 	r.state = s
+	r.clientIDs.setRank(s.Nodes, r.cfg.NodeID)
 	r.affinities.SetState(s)
 	r.checkFiles(s)
 	r.holds.Update(time.Now(), s)
@@ -460,50 +474,4 @@ func (r *Router) tick(ctx context.Context) {
 			r.rates.Sample(now, r.served)
 		}
 	}
-}
-
-// Queries between nodes, see Config.AskNodes.
-const (
-	queryScript     = "SCRIPT"  // returns the text of the script with the given SHA1
-	queryForget     = "FORGET"  // flushes the script cache
-	queryMonitor    = "MONITOR" // returns the new lines of the given subscription
-	queryEndMonitor = "ENDMONITOR"
-	// queryTimeout bounds the wait for an unreachable node.
-	queryTimeout = time.Second
-)
-
-// queryPeers yields the other nodes' replies that arrive within queryTimeout. ask is Config.AskNodes or Config.PollNodes.
-func queryPeers(ctx context.Context, ask func(context.Context, ...string) iter.Seq[[]byte], query ...string) iter.Seq[[]byte] {
-	return func(yield func([]byte) bool) {
-		if ask != nil {
-			ctx, cancel := context.WithTimeout(ctx, queryTimeout)
-			defer cancel()
-			ask(ctx, query...)(yield)
-		}
-	}
-}
-
-// Answer handles a query from another node. It is safe for concurrent use.
-func (r *Router) Answer(query [][]byte) []byte {
-	switch {
-	case len(query) == 2 && string(query[0]) == queryScript:
-		return r.scripts.Text(string(query[1]))
-	case len(query) == 2 && string(query[0]) == queryMonitor:
-		return r.monitors.Poll(string(query[1]))
-	case len(query) == 2 && string(query[0]) == queryEndMonitor:
-		r.monitors.End(string(query[1]))
-	case string(query[0]) == queryForget:
-		r.scripts.Flush()
-	case string(query[0]) == queryAffinities:
-		reply, _ := json.Marshal(r.localAffinities(len(query) > 1))
-		return reply
-	case string(query[0]) == queryForgetAffinities:
-		r.affinities.Forget()
-	case string(query[0]) == queryUsage:
-		ctx, cancel := context.WithTimeout(r.ctx, queryTimeout)
-		defer cancel()
-		reply, _ := json.Marshal(r.usage(ctx)) // cannot fail for this type
-		return reply
-	}
-	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/sha1"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 
@@ -18,6 +19,8 @@ import (
 type scriptLoader struct {
 	l         *loop
 	evaluated scripts.Seen
+	// called holds the scripts that this loop has passed to Cache.Share.
+	called scripts.Loaded
 }
 
 // ensureLoaded sends SCRIPT LOAD if the script is cached on this node and the server may lack it.
@@ -48,7 +51,8 @@ func (sl *scriptLoader) share(s *session, cmd *command.Command, args [][]byte, f
 		sl.l.r.scripts.AddLoaded(args[2])
 	case "script|flush":
 		if sl.l.r.cfg.AskNodes != nil && !s.hasDone(queryForget) {
-			sl.queryNodes(func([]byte) bool { return false }, s.awaitStep(queryForget), queryForget)
+			at := strconv.FormatInt(sl.l.r.scripts.BeginFlush(), 10)
+			sl.queryNodes(func([]byte) bool { return false }, s.awaitStep(queryForget), queryForget, at)
 			return false
 		}
 		sl.l.r.scripts.Flush()
@@ -71,7 +75,7 @@ func (sl *scriptLoader) share(s *session, cmd *command.Command, args [][]byte, f
 func (sl *scriptLoader) queryNodes(use func(reply []byte) (enough bool), then func(), query ...string) {
 	l := sl.l
 	l.r.spawn(func(ctx context.Context) {
-		for reply := range queryPeers(ctx, l.r.cfg.AskNodes, query...) {
+		for reply := range l.r.queryForClient(ctx, l.r.cfg.AskNodes, query...) {
 			if use(reply) {
 				break
 			}
@@ -87,11 +91,15 @@ func (sl *scriptLoader) find(s *session, b *backend, sha []byte) (found bool) {
 	if len(sha) != 2*sha1.Size {
 		return true // the server reports the error
 	}
-	if b.scripts.Has(&l.r.scripts, sha) {
+	if sl.called.Has(&l.r.scripts, sha) && b.scripts.Has(&l.r.scripts, sha) {
 		return true
 	}
 	name := strings.ToLower(string(sha))
-	if l.r.scripts.Text(name) != nil || l.r.cfg.AskNodes == nil || s.hasDone(name) {
+	if l.r.scripts.Share(name) {
+		sl.called.Add(&l.r.scripts, name)
+		return true
+	}
+	if b.scripts.Has(&l.r.scripts, sha) || l.r.cfg.AskNodes == nil || s.hasDone(name) {
 		return true
 	}
 	learn := func(text []byte) bool {

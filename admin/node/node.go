@@ -12,6 +12,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -281,8 +282,8 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 		Password: n.Config.Password, AdminPassword: n.Config.AdminPassword, Version: n.Config.Version, Loops: n.Config.Loops, Logger: n.log, Listener: p.Client, UnixListener: p.Unix,
 		ClusterListener: p.Cluster, SentinelListener: p.Sentinel,
 		Clock: n.platform.Clock, LeaseUntil: n.store.LeaseUntil, Acked: ops.Acked,
-		AskNodes: n.store.AskNodes, PollNodes: n.store.PollNodes, State: n.store.State, Propose: n.store.Propose, Colocate: ops.Colocate,
-		TLSListener: p.TLS, OnlyTLS: n.Config.OnlyTLS(),
+		AskNodes: n.store.AskLeaseholders, PollNodes: n.store.PollNodes, Lapsed: n.store.Lapsed, State: n.store.State, Propose: n.store.Propose,
+		TLSListener: p.TLS, OnlyTLS: n.Config.OnlyTLS(), ScriptFile: filepath.Join(n.Config.Dir, "scripts.json"), Colocate: ops.Colocate,
 	}
 	if n.Config.TLS.Addr != "" {
 		c.TLS = n.certificate.Config(n.Config.TLS.Clients())

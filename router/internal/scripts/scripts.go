@@ -1,15 +1,20 @@
 // Package scripts caches the Lua scripts that clients have sent. A promoted, restarted or new master lacks them, so
-// the router loads them there before it would reply NOSCRIPT (COMMANDS N1).
+// the router loads them there before it would reply NOSCRIPT (COMMANDS N1). Scripts that clients call by digest are shared: all nodes
+// keep them (COMMANDS N7).
 package scripts
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha1"
 	"encoding/hex"
 	"hash/maphash"
+	"math"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"codis/router/resp"
 )
@@ -24,6 +29,9 @@ const (
 
 // Cache holds a node's scripts. It is safe for concurrent use.
 type Cache struct {
+	// Unsent, if non-nil, is signaled when TakeUnsent has scripts to return.
+	Unsent chan struct{}
+
 	mu sync.Mutex
 	// loaded holds the scripts from SCRIPT LOAD, and evaluated those from EVAL. They are separate so that one-off EVAL scripts
 	// cannot evict loaded ones.
@@ -31,35 +39,46 @@ type Cache struct {
 	// version counts the changes to the SCRIPT LOAD list. atServers maps a server's run ID to the version that was preloaded there.
 	version   uint64
 	atServers map[string]uint64
-	// flushes counts the calls of Flush.
+	// flushedAt is the time of the last known SCRIPT FLUSH. newest is the latest time of any script. Both are Unix nanoseconds.
+	flushedAt, newest int64
+	// flushes counts the flushes.
 	flushes atomic.Uint64
+}
+
+// script is a cached script.
+type script struct {
+	Text []byte `json:"text"`
+	// At is when a client last sent the script, in Unix nanoseconds. It shows whether the script predates a flush.
+	At int64 `json:"at"`
+	// shared is set if all nodes should keep the script, and unsent until TakeUnsent has returned it.
+	shared, unsent bool
 }
 
 // scriptList holds scripts by their SHA1.
 type scriptList struct {
-	texts map[string][]byte
-	order []string // oldest first
-	bytes int
+	scripts map[string]*script
+	order   []string // oldest first
+	bytes   int
 }
 
-// add returns false if the script is already present or too long.
-func (s *scriptList) add(sha string, text []byte) bool {
-	if _, known := s.texts[sha]; known || len(text) > MaxBytes {
-		return false
+// add adds a new script and evicts the oldest ones.
+func (s *scriptList) add(sha string, text []byte) {
+	if s.scripts == nil {
+		s.scripts = make(map[string]*script)
 	}
-	if s.texts == nil {
-		s.texts = make(map[string][]byte)
-	}
-	s.texts[sha] = append([]byte{}, text...)
+	s.scripts[sha] = &script{Text: append([]byte{}, text...)}
 	s.order = append(s.order, sha)
 	s.bytes += len(text)
 	for len(s.order) > maxScripts || s.bytes > MaxBytes {
-		oldest := s.order[0]
-		s.bytes -= len(s.texts[oldest])
-		delete(s.texts, oldest)
+		s.forget(s.order[0])
 		s.order = s.order[1:]
 	}
-	return true
+}
+
+// forget removes a script from everything but order.
+func (s *scriptList) forget(sha string) {
+	s.bytes -= len(s.scripts[sha].Text)
+	delete(s.scripts, sha)
 }
 
 // SHA returns a script's SHA1 digest in hexadecimal.
@@ -68,29 +87,95 @@ func SHA(text []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// AddLoaded caches a script from SCRIPT LOAD.
+// addLocked returns the script's entry in a list, or nil if the script is too long.
+func (s *Cache) addLocked(list *scriptList, sha string, text []byte, at int64) *script {
+	if len(text) > MaxBytes {
+		return nil
+	}
+	if list.scripts[sha] == nil {
+		if list.add(sha, text); list == &s.loaded {
+			s.version++
+		}
+	}
+	e := list.scripts[sha]
+	e.At, s.newest = max(e.At, at), max(s.newest, at)
+	return e
+}
+
+// nowLocked returns a time after the last flush, even if that came from a node whose clock is ahead.
+func (s *Cache) nowLocked() int64 { return max(time.Now().UnixNano(), s.flushedAt+1) }
+
+// AddLoaded caches and shares a script from SCRIPT LOAD.
 func (s *Cache) AddLoaded(text []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.loaded.add(SHA(text), text) {
-		s.version++
-	}
+	s.shareLocked(s.addLocked(&s.loaded, SHA(text), text, s.nowLocked()))
 }
 
-// AddEvaluated caches a script from EVAL.
+// AddEvaluated caches a script from EVAL. Many are used only once, so it is not shared before Share.
 func (s *Cache) AddEvaluated(text []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.evaluated.add(SHA(text), text)
+	s.addLocked(&s.evaluated, SHA(text), text, s.nowLocked())
+}
+
+// Share shares a script that a client has called by its lowercase SHA1. It reports whether the script is cached.
+func (s *Cache) Share(sha string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	e := s.findLocked(sha)
+	s.shareLocked(e)
+	return e != nil
+}
+
+func (s *Cache) shareLocked(e *script) {
+	if e == nil || e.shared {
+		return
+	}
+	e.shared, e.unsent = true, true
+	select {
+	case s.Unsent <- struct{}{}:
+	default:
+	}
+}
+
+// BeginFlush drops all scripts, and returns the time that the other nodes must pass to FlushAt.
+func (s *Cache) BeginFlush() int64 {
+	s.mu.Lock()
+	at := max(s.nowLocked(), s.newest)
+	s.mu.Unlock()
+	s.FlushAt(at)
+	return at
 }
 
 // Flush drops all scripts (SCRIPT FLUSH).
-func (s *Cache) Flush() {
+func (s *Cache) Flush() { s.FlushAt(0) }
+
+// FlushAt drops all scripts, and makes Merge reject those from before the given time.
+func (s *Cache) FlushAt(at int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.loaded, s.evaluated = scriptList{}, scriptList{}
+	s.flushedAt = max(s.flushedAt, at)
+	s.dropLocked(math.MaxInt64)
+}
+
+// dropLocked drops the scripts up to a time.
+func (s *Cache) dropLocked(until int64) {
+	for _, list := range []*scriptList{&s.loaded, &s.evaluated} {
+		list.order = slices.DeleteFunc(list.order, func(sha string) bool {
+			old := list.scripts[sha].At <= until
+			if old {
+				list.forget(sha)
+			}
+			return old
+		})
+	}
 	s.version++
 	s.flushes.Add(1)
+}
+
+func (s *Cache) findLocked(sha string) *script {
+	return cmp.Or(s.loaded.scripts[sha], s.evaluated.scripts[sha])
 }
 
 // Text returns the script with the given SHA1, or nil if it is unknown.
@@ -98,10 +183,10 @@ func (s *Cache) Text(sha string) []byte {
 	sha = strings.ToLower(sha)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if text := s.loaded.texts[sha]; text != nil {
-		return text
+	if e := s.findLocked(sha); e != nil {
+		return e.Text
 	}
-	return s.evaluated.texts[sha]
+	return nil
 }
 
 // Preload sends the scripts from SCRIPT LOAD to a server that lacks them. It ignores error replies, since a client gets the error
@@ -113,7 +198,7 @@ func (s *Cache) Preload(ctx context.Context, client *resp.Client, runID string) 
 	var cmds [][]string
 	if !known {
 		for _, sha := range s.loaded.order {
-			cmds = append(cmds, []string{"SCRIPT", "LOAD", string(s.loaded.texts[sha])})
+			cmds = append(cmds, []string{"SCRIPT", "LOAD", string(s.loaded.scripts[sha].Text)})
 		}
 	}
 	s.mu.Unlock()

@@ -26,7 +26,7 @@ func TestScriptsAreBounded(t *testing.T) {
 	}
 	s.AddEvaluated(make([]byte, MaxBytes+1))
 	s.Flush()
-	if s.evaluated.bytes != 0 || len(s.evaluated.texts) != 0 || len(s.loaded.texts) != 0 {
+	if s.evaluated.bytes != 0 || len(s.evaluated.scripts) != 0 || len(s.loaded.scripts) != 0 {
 		t.Errorf("%d bytes", s.evaluated.bytes)
 	}
 }

@@ -28,6 +28,7 @@ func TestTopologySurvivesRestarts(t *testing.T) {
 	// Restore the short lease: the last node to stop cannot release its lease and waits for it to expire.
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "lease", topology.Settings{}.Duration("lease").String())
 	nodetest.Do(t, c.Addr(0), "SET", "greeting", "hello")
+	sha := nodetest.Do(t, c.Addr(0), "SCRIPT", "LOAD", "return 7").Text()
 	order := []int{2, 0, 1} // the simulator tries other orders
 	nodetest.ChangeSetting(t, c.Addr(1), "21mb")
 	nodetest.WaitFor(t, "equal topologies", func() error { return nodetest.SameTopology(t, c.Addrs()) })
@@ -38,6 +39,8 @@ func TestTopologySurvivesRestarts(t *testing.T) {
 		last[i] = store.State()
 		c.Configs[i].Join = nil // members restart without --join
 	}
+	other.Do(t, "SCRIPT", "FLUSH") // like restarted servers
+	master.Do(t, "SCRIPT", "FLUSH")
 	for n, i := range order {
 		c.Launch(i)
 		// Each node restores its last topology before it finds the others. Without a quorum it has no lease, and must not serve
@@ -59,6 +62,7 @@ func TestTopologySurvivesRestarts(t *testing.T) {
 	for _, i := range order {
 		c.WaitReady(i)
 		nodetest.WantGet(t, c.Addr(i), "greeting", "hello")
+		nodetest.Do(t, c.Addr(i), "EVALSHA", sha, "1", "greeting")
 	}
 	nodetest.ChangeSetting(t, c.Addr(0), "30mb")
 }
@@ -86,6 +90,10 @@ func TestAnyNodeAcceptsAdminCommands(t *testing.T) {
 			nodetest.WaitFor(t, "the setting", check)
 		}
 	}
+	id := fmt.Sprint(nodetest.MustDo(t, nodetest.DialNode(t, c.Addr(2)), "CLIENT", "ID").Int)
+	nodetest.WaitFor(t, "the kill of another node's client", func() error {
+		return nodetest.Lacks(nodetest.Flat(nodetest.Do(t, c.Addr(0), "CLIENT", "KILL", "ID", id)), "1")
+	})
 	nodetest.Do(t, c.Addr(1), "CODIS.CONFIG", "SET", "log-level", "error")
 	for _, n := range c.Nodes {
 		nodetest.WaitFor(t, "the level of "+n.Config.ID, func() error {

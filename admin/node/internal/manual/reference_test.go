@@ -62,6 +62,10 @@ func supportOf(c *command.Command) (level, note string) {
 		return "same slot only", "Unless [split transactions](clients.md#transactions) are enabled"
 	case c.Local == command.LocalEmptyArray, c.Local == command.LocalEmptyMap:
 		return "supported", "Always returns an empty reply"
+	case c.Local == command.LocalClientID:
+		return "supported", "Unique across nodes and restarts"
+	case c.Local == command.LocalClientList, c.Local == command.LocalClientKill, c.Local == command.LocalClientUnblock:
+		return "supported", "Covers all nodes that hold a lease"
 	case c.Local == command.LocalConfigSet:
 		return "supported", "Only for `notify-keyspace-events`"
 	case c.Policy == command.PolicyLocal, c.Policy == command.PolicyPublish:
