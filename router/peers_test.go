@@ -15,6 +15,7 @@ import (
 
 	"codis/raftstore/topology"
 	"codis/router/internal/scripts"
+	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
 
@@ -243,6 +244,26 @@ func TestClientCommandsCoverAllNodes(t *testing.T) {
 	w.wantReply("+OK\r\n", "CLIENT", "KILL", other.conn.LocalAddr().String())
 	other.wantClosed()
 	ann.wantReply("+PONG\r\n", "PING")
+}
+
+// TestPubSubDoesNotWaitForALapsedNode checks COMMANDS C4 with a frozen node, whose listener never replies.
+func TestPubSubDoesNotWaitForALapsedNode(t *testing.T) {
+	t.Parallel()
+	m := newMesh(t)
+	r := m.start("n1")
+	dialWire(t, r).do("SUBSCRIBE", "news")
+	dialWire(t, m.start("n3")).do("SUBSCRIBE", "news")
+	for _, s := range m.servers {
+		frozen := resptest.Connect(t, resp.ClientOptions{Addr: s.Addr, Name: "listener:n2@token"})
+		resptest.Do(t, frozen, "SUBSCRIBE", queryChannel)
+	}
+	m.setLapsed("n2")
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	counts, err := r.countSubscribers(ctx)
+	if got := counts[subscription{toChannel, "news"}]; got != 2 || err != nil || ctx.Err() != nil {
+		t.Errorf("got %d subscribers, error %v, timeout %v", got, err, ctx.Err())
+	}
 }
 
 // TestNodeWithoutLeaseWaitsBriefly checks the deadline that a client's query gets.

@@ -476,11 +476,12 @@ func (r *Router) countSubscribers(ctx context.Context) (map[subscription]int64, 
 	if _, err := subscriber.Do(ctx, "SUBSCRIBE", channel); err != nil {
 		return nil, err
 	}
+	lapsed, lapsedLoops := r.lapsedListeners(ctx, publisher)
 	loops, err := publisher.Do(ctx, "PUBLISH", queryChannel, channel)
 	if err != nil {
 		return nil, err
 	}
-	for range loops.Int {
+	for missing := loops.Int - lapsedLoops; missing > 0; missing-- {
 		message, err := subscriber.Receive(ctx)
 		if err != nil {
 			break
@@ -500,6 +501,10 @@ func (r *Router) countSubscribers(ctx context.Context) (map[subscription]int64, 
 		if err != nil {
 			continue
 		}
+		if n := len(counts.Array); n%3 == 1 && slices.Contains(lapsed, string(counts.Array[n-1].Str)) {
+			missing++ // not one of the awaited replies
+			continue
+		}
 		for row := range slices.Chunk(counts.Array, 3) {
 			if len(row) == 3 {
 				clients[subscription{subscriptionKind(row[0].Int), string(row[1].Str)}] += row[2].Int
@@ -511,12 +516,13 @@ func (r *Router) countSubscribers(ctx context.Context) (map[subscription]int64, 
 
 // reportCounts publishes this loop's subscriber counts on the server that delivered the query.
 func (ps *pubsub) reportCounts(b *backend, channel []byte) {
-	counts := resp.AppendArray(nil, 3*len(ps.channels))
+	counts := resp.AppendArray(nil, 3*len(ps.channels)+1)
 	for sub, c := range ps.channels {
 		counts = resp.AppendInt(counts, int64(sub.kind))
 		counts = resp.AppendBulkString(counts, sub.name)
 		counts = resp.AppendInt(counts, int64(len(c.sessions)))
 	}
+	counts = resp.AppendBulkString(counts, ps.l.r.cfg.NodeID) // older versions ignore an incomplete row
 	if to, err := b.srv.readyFor(0, len(counts)); err == nil && bytes.HasPrefix(channel, []byte(replyChannel)) {
 		to.sendInternal(string(resp.AppendCommand(nil, []byte("PUBLISH"), channel, counts)))
 	}
