@@ -13,6 +13,7 @@ import (
 	"codis/router/acl"
 	"codis/router/command"
 	"codis/router/internal/routing"
+	"codis/router/internal/stats"
 	"codis/router/internal/users"
 	"codis/router/password"
 	"codis/router/resp"
@@ -128,6 +129,7 @@ func (lg *login) checkPassword(s *session, user string, given []byte) (refusal [
 
 // delay pauses the session after a wrong password. The delay grows with each failure from the same host.
 func (lg *login) delay(s *session) {
+	s.l.stats.Events[stats.DeniedAuth]++
 	wait := s.l.r.failures.Next(s.addr, time.Now())
 	s.pause |= pauseDelay
 	s.l.r.spawn(func(ctx context.Context) {
@@ -210,21 +212,24 @@ func (lg *login) mayUse(s *session, cmd *command.Command, args [][]byte) bool {
 	if lg.account == nil || !cmd.CheckArity(len(args)) {
 		return true
 	}
-	refusal := lg.refusal(cmd, args)
+	refusal := lg.refusal(s, cmd, args)
 	if refusal != "" {
 		s.respond(cmd, resp.AppendError(nil, s.txn.deny(s, cmd, refusal)))
 	}
 	return refusal == ""
 }
 
-// refusal returns the error for a request that the session's user may not send, or "".
-func (lg *login) refusal(cmd *command.Command, args [][]byte) string {
+// refusal counts a request that the session's user may not send, and returns its error. It returns "" for any other.
+func (lg *login) refusal(s *session, cmd *command.Command, args [][]byte) string {
 	switch lg.account.Check(cmd, args) {
 	case acl.DeniedCommand:
+		s.l.stats.Events[stats.DeniedCommand]++
 		return fmt.Sprintf("NOPERM User %s has no permissions to run the '%s' command", lg.account.Name, cmd.Name)
 	case acl.DeniedKey:
+		s.l.stats.Events[stats.DeniedKey]++
 		return "NOPERM No permissions to access a key"
 	case acl.DeniedChannel:
+		s.l.stats.Events[stats.DeniedChannel]++
 		return "NOPERM No permissions to access a channel"
 	}
 	return ""

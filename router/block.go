@@ -458,7 +458,7 @@ func (w *blocked) send(slot int, frame []byte, unconfirmed unconfirmedReply, don
 // recheckBlocked unblocks the session with an error if its user may no longer run the command.
 func (s *session) recheckBlocked() {
 	if w := s.blocked; w != nil && s.login.account != nil {
-		if refusal := s.login.refusal(w.cmd, w.args); refusal != "" {
+		if refusal := s.login.refusal(s, w.cmd, w.args); refusal != "" {
 			w.end(resp.AppendError(nil, refusal))
 		}
 	}

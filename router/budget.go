@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"codis/router/internal/stats"
 	"codis/router/memory"
 )
 
@@ -258,6 +259,7 @@ func (m *account) refuse(s *session, wanted int) {
 }
 
 func (m *account) logEviction(s *session, held int) {
+	m.l.stats.Events[stats.Evicted]++
 	m.l.warn("client closed: the node's memory budget is exhausted (node-memory-limit)",
 		"client", s.addr, "bytes", held, "budget", m.l.table.Limits.NodeMemory)
 }

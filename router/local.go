@@ -177,7 +177,7 @@ func (s *session) description(cmd *command.Command, args [][]byte) func(context.
 	return func(ctx context.Context) []byte {
 		n := info.Node{
 			Node: r.nodeStats(), ID: r.cfg.NodeID, Addr: r.cfg.Addr, Unix: r.cfg.Unix, Mode: mode, Started: r.started,
-			Loops: len(r.loops), Clients: r.clients.Load(), Masters: &r.samples, Snapshot: r.snapshot, Commands: r.commands.Catalog(),
+			Loops: len(r.loops), Clients: r.clients.Load(), Masters: &r.samples, Rates: &r.rates, Snapshot: r.snapshot, Commands: r.commands.Catalog(),
 		}
 		_, n.Port, _ = net.SplitHostPort(r.Addr())
 		if cmd.Local == command.LocalConfigGet {

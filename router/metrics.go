@@ -64,11 +64,9 @@ func (r *Router) snapshot(ctx context.Context) (*stats.Snapshot, error) {
 			s.countConns(v.Servers[s.Addr])
 		}
 		for _, s := range l.sessions {
-			v.Clients[s.state()]++
-			if s.blocked != nil && s.blocked.waiting { // a client's first attempt does not count as blocked
-				v.Blocked++
-			}
+			s.count(v)
 		}
+		v.BlockingKeys += len(l.blocker.queues)
 		v.Tracking += l.tracker.clients
 		v.Held += len(l.pauses.waiting)
 		v.HotKeys += l.hot.len()
@@ -84,6 +82,23 @@ func (s *server) countConns(v *stats.ServerSnapshot) {
 			v.Ready++
 		}
 		v.Inflight += b.fifo.len()
+	}
+}
+
+func (s *session) count(v *stats.Snapshot) {
+	v.Clients[s.state()]++
+	v.MaxInput, v.MaxOutput = max(v.MaxInput, cap(s.in)), max(v.MaxOutput, s.unsent)
+	if s.blocked != nil && s.blocked.waiting { // a client's first attempt does not count as blocked
+		if v.Blocked++; s.blocked.timer != nil {
+			v.BlockedWithTimeout++
+		}
+	}
+	if s.subs.active() {
+		v.Subscribed++
+	}
+	if _, watched := s.txn.counts(); watched > 0 {
+		v.Watching++
+		v.WatchedKeys += watched
 	}
 }
 

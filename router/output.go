@@ -1,6 +1,9 @@
 package router
 
-import "codis/router/internal/buffer"
+import (
+	"codis/router/internal/buffer"
+	"codis/router/internal/stats"
+)
 
 // release sends the completed replies at the head of the queue.
 func (s *session) release() {
@@ -99,9 +102,11 @@ func (s *session) checkOutput() {
 		s.l.warn("client closed: output buffer limit for unauthenticated clients reached", "client", s.addr, "bytes", waiting)
 		s.discard()
 	case (s.subs.active() || s.monitor != nil) && int64(waiting) > s.l.table.Limits.SubscriberOutput:
+		s.l.stats.Events[stats.OverOutputLimit]++
 		s.l.warn("client closed: subscriber output buffer limit reached (pubsub-output-limit)", "client", s.addr, "bytes", waiting)
 		s.discard()
 	case limit > 0 && int64(waiting) > limit:
+		s.l.stats.Events[stats.OverOutputLimit]++
 		s.l.warn("client closed: output buffer limit reached", "client", s.addr, "bytes", waiting)
 		s.discard()
 	case waiting > fairShare && s.l.memory.free() < -s.l.memory.overdraft() && int64(waiting) > s.l.memory.overdraft():

@@ -245,6 +245,7 @@ func New(cfg Config, admin Admin) (*Router, error) {
 		r.cfg.Acked = func(uint64) {}
 	}
 	r.samples.Dial, r.samples.Spawn, r.commands.Dial = r.dialTool, r.spawn, r.dialTool
+	r.samples.OwnChannels = []string{queryChannel, ownerChannel}
 	r.token = strconv.FormatUint(rand.Uint64(), 36)
 	r.affinities, r.flushes.wake = affinity.NewRecorder(), make(chan struct{}, 1)
 	r.scripts.Unsent, r.newLease = make(chan struct{}, 1), make(chan struct{}, 1)

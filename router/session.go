@@ -6,6 +6,7 @@ import (
 	"codis/router/command"
 	"codis/router/internal/buffer"
 	"codis/router/internal/routing"
+	"codis/router/internal/stats"
 	"codis/router/poll"
 	"codis/router/resp"
 	"codis/router/secured"
@@ -383,6 +384,7 @@ func (s *session) sendWindow() int { return min(windowBytes, s.l.queueLimit()/8)
 func (s *session) overQueryLimit() bool {
 	waiting := int64(len(s.in) - s.inPos)
 	if waiting > s.l.table.Limits.QueryBuffer {
+		s.l.stats.Events[stats.OverQueryLimit]++
 		s.l.warn("client closed: query buffer limit reached", "client", s.addr, "bytes", waiting)
 		return true
 	}

@@ -2,8 +2,10 @@
 package info
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"os"
 	"runtime"
 	"slices"
@@ -34,6 +36,7 @@ type Node struct {
 	Loops                      int
 	Clients                    int64
 	Masters                    *masterinfo.Sampler
+	Rates                      *stats.Window
 	Snapshot                   func(context.Context) (*stats.Snapshot, error)
 	// Admin runs CODIS.INFO for the last section. It is nil if the client may not see server addresses.
 	Admin func(ctx context.Context, caller string, args [][]byte) []byte
@@ -46,6 +49,8 @@ type report struct {
 	masters  func() masterinfo.Totals
 	snapshot func() error // sets loops
 	loops    *stats.Snapshot
+	// sampled is set once masters has been called.
+	sampled bool
 }
 
 // sections lists the INFO sections in Redis's order.
@@ -57,6 +62,7 @@ var sections = []struct {
 	{"Server", (*report).server, false},
 	{"Clients", (*report).clients, false},
 	{"Memory", (*report).memory, false},
+	{"Persistence", (*report).persistence, false},
 	{"Stats", (*report).stats, true},
 	{"Replication", (*report).replication, false},
 	{"CPU", (*report).cpu, false},
@@ -75,7 +81,11 @@ func (n *Node) Info(ctx context.Context, names [][]byte) []byte {
 	}
 	all, defaults := named("all") || named("everything"), len(names) == 0 || named("default")
 	wanted := func(name string) bool { return all || defaults && name != "commandstats" || named(name) }
-	r := &report{Node: n, masters: sync.OnceValue(func() masterinfo.Totals { return n.Masters.Query(ctx, n.Table) })}
+	r := &report{Node: n}
+	r.masters = sync.OnceValue(func() masterinfo.Totals {
+		r.sampled = true
+		return n.Masters.Query(ctx, n.Table)
+	})
 	r.snapshot = sync.OnceValue(func() (err error) {
 		r.loops, err = n.Snapshot(ctx)
 		return err
@@ -132,6 +142,13 @@ func (r *report) clients() {
 	if r.snapshot() == nil {
 		r.put("blocked_clients", r.loops.Blocked)
 		r.put("tracking_clients", r.loops.Tracking)
+		r.put("pubsub_clients", r.loops.Subscribed)
+		r.put("watching_clients", r.loops.Watching)
+		r.put("clients_in_timeout_table", r.loops.BlockedWithTimeout)
+		r.put("total_watched_keys", r.loops.WatchedKeys)
+		r.put("total_blocking_keys", r.loops.BlockingKeys)
+		r.put("client_recent_max_input_buffer", r.loops.MaxInput)
+		r.put("client_recent_max_output_buffer", r.loops.MaxOutput)
 	}
 }
 
@@ -141,6 +158,11 @@ func (r *report) memory() {
 	masters := r.masters()
 	for _, field := range []string{"used_memory", "used_memory_rss", "used_memory_peak", "used_memory_dataset"} {
 		r.putBytes(field, masters.Sum(field))
+	}
+	r.putMasterFields(memoryFields)
+	r.putMemoryRatios()
+	if largest, _, ok := r.fold("total_system_memory", math.Max); ok { // no sum, because masters may share a host
+		r.putBytes("total_system_memory", int64(largest))
 	}
 	r.putBytes("maxmemory", masters.MaxMemory())
 	r.put("maxmemory_policy", masters.Policy())
@@ -159,6 +181,13 @@ func ResidentBytes() int64 {
 	return pages * int64(os.Getpagesize())
 }
 
+// persistence never reports loading: libraries would wait for the whole cluster while one group loads.
+func (r *report) persistence() {
+	r.put("loading", 0)
+	r.put("async_loading", 0)
+	r.putMasterFields(persistenceFields)
+}
+
 func (r *report) stats() {
 	total := &r.loops.Total
 	var requests, failed uint64
@@ -172,10 +201,19 @@ func (r *report) stats() {
 	r.put("total_error_replies", failed)
 	r.put("total_net_input_bytes", total.BytesIn)
 	r.put("total_net_output_bytes", total.BytesOut)
+	recent, over := r.Rates.Recent()
+	seconds := cmp.Or(over.Seconds(), 1)
+	r.put("instantaneous_ops_per_sec", int64(math.Round(float64(recent.Requests)/seconds)))
+	r.put("instantaneous_input_kbps", fmt.Sprintf("%.2f", float64(recent.BytesIn)/1024/seconds))
+	r.put("instantaneous_output_kbps", fmt.Sprintf("%.2f", float64(recent.BytesOut)/1024/seconds))
 	r.put("protocol_errors", total.ProtocolErrors)
+	for event, n := range total.Events {
+		r.put(stats.Event(event).String(), n)
+	}
 	for _, field := range []string{"keyspace_hits", "keyspace_misses", "evicted_keys", "expired_keys"} {
 		r.put(field, r.masters().Sum(field))
 	}
+	r.putMasterFields(statsFields)
 	var servers stats.Server
 	for _, s := range r.loops.Servers {
 		servers.Add(&s.Server)
@@ -192,6 +230,9 @@ func (r *report) stats() {
 func (r *report) replication() {
 	r.put("role", "master")
 	r.put("connected_slaves", 0)
+	if r.sampled { // health checks request this section alone, and must not wait for a master
+		r.putMasterFields(replicationFields)
+	}
 }
 
 func (r *report) cpu() {

@@ -33,6 +33,8 @@ type Sampler struct {
 	// Dial connects to a server. Spawn runs a query on a goroutine that may outlive its caller.
 	Dial  func(ctx context.Context, at routing.Target, db int) (*resp.Client, error)
 	Spawn func(func(context.Context))
+	// OwnChannels are the channels that nodes subscribe to for themselves. They are subtracted from pubsub_channels.
+	OwnChannels []string
 
 	mu     sync.Mutex
 	latest map[int]Sample
@@ -114,14 +116,22 @@ func (m *Sampler) sampleMaster(ctx context.Context, at routing.Target) Sample {
 		return Sample{}
 	}
 	defer client.Close()
-	info, err := client.Do(ctx, "INFO")
+	replies, err := client.Pipeline(ctx, []string{"INFO"}, append([]string{"PUBSUB", "NUMSUB"}, m.OwnChannels...))
+	if err == nil {
+		err = replies[0].Err()
+	}
 	if err == nil {
 		sample.OwnKeys, err = countOwnKeys(ctx, client)
 	}
 	if err != nil {
 		return Sample{}
 	}
-	sample.Info = resp.ParseInfo(info.Text())
+	sample.Info = resp.ParseInfo(replies[0].Text())
+	channels := sample.Info.Int("pubsub_channels")
+	for _, element := range replies[1].Array { // names and counts
+		channels -= min(element.Int, 1)
+	}
+	sample.Info["pubsub_channels"] = strconv.FormatInt(max(channels, 0), 10)
 	return sample
 }
 

@@ -100,7 +100,13 @@ type Snapshot struct {
 	// HotKeys is the number of keys in the hot-key cache.
 	HotKeys int
 
-	Blocked, Tracking int // numbers of clients
+	Blocked, BlockedWithTimeout, Tracking, Subscribed, Watching int // numbers of clients
+	// WatchedKeys counts a key once per client.
+	WatchedKeys int
+	// BlockingKeys counts the keys that clients wait for, once per loop.
+	BlockingKeys int
+	// MaxInput and MaxOutput are the largest buffers of any client, in bytes.
+	MaxInput, MaxOutput int
 }
 
 // ServerSnapshot holds one server's counters, summed over all loops.

@@ -33,6 +33,26 @@ const (
 
 func (l Loss) String() string { return [...]string{"closed", "timeout", "garbage", "unsent"}[l] }
 
+// Event is a reason to refuse or close a client.
+type Event uint8
+
+const (
+	Evicted Event = iota
+	OverQueryLimit
+	OverOutputLimit
+	DeniedAuth
+	DeniedCommand
+	DeniedKey
+	DeniedChannel
+	numEvents
+)
+
+// String returns the event's field in INFO.
+func (e Event) String() string {
+	return [...]string{"evicted_clients", "client_query_buffer_limit_disconnections", "client_output_buffer_limit_disconnections",
+		"acl_access_denied_auth", "acl_access_denied_cmd", "acl_access_denied_key", "acl_access_denied_channel"}[e]
+}
+
 // Family holds the counters of one command family.
 type Family struct {
 	Histogram
@@ -117,6 +137,7 @@ type Loop struct {
 	HoldRefused        [numHoldRefusals]uint64
 	// Delays measures how late ticks ran. Rounds measures the duration of sampled event loop iterations.
 	Delays, Rounds Histogram
+	Events         [numEvents]uint64
 }
 
 // Observe counts a request with its reply.
@@ -163,6 +184,7 @@ func (s *Loop) Add(o *Loop) {
 	s.HotDrops += o.HotDrops
 	s.Waits.add(&o.Waits)
 	addAll(s.HoldRefused[:], o.HoldRefused[:])
+	addAll(s.Events[:], o.Events[:])
 	s.Delays.add(&o.Delays)
 	s.Rounds.add(&o.Rounds)
 }

@@ -14,7 +14,7 @@ const windowSamples = 5
 
 // Totals are the cumulative counts of one loop or of all loops.
 type Totals struct {
-	Requests uint64
+	Requests, BytesIn, BytesOut uint64
 	// errors counts the error replies sent to clients. servers counts the error replies of each server that returned any.
 	errors  [numErrorCodes]uint64
 	servers map[string]*[numErrorCodes]uint64
@@ -27,7 +27,7 @@ type Totals struct {
 }
 
 func (s *Totals) add(o *Totals) {
-	s.Requests += o.Requests
+	s.Requests, s.BytesIn, s.BytesOut = s.Requests+o.Requests, s.BytesIn+o.BytesIn, s.BytesOut+o.BytesOut
 	s.HotReads, s.HotDrops, s.HotKeys = s.HotReads+o.HotReads, s.HotDrops+o.HotDrops, s.HotKeys+o.HotKeys
 	addAll(s.errors[:], o.errors[:])
 	for addr, errors := range o.servers {
@@ -55,7 +55,7 @@ func (s *Totals) addServer(addr string, errors *[numErrorCodes]uint64) {
 // since returns the difference from an earlier sample.
 func (s *Totals) since(o *Totals) Totals {
 	d := Totals{Requests: s.Requests - o.Requests, errors: s.errors, servers: map[string]*[numErrorCodes]uint64{},
-		HotReads: s.HotReads - o.HotReads, HotDrops: s.HotDrops - o.HotDrops, HotKeys: s.HotKeys}
+		BytesIn: s.BytesIn - o.BytesIn, BytesOut: s.BytesOut - o.BytesOut, HotReads: s.HotReads - o.HotReads, HotDrops: s.HotDrops - o.HotDrops, HotKeys: s.HotKeys}
 	subtract(&d.errors, &o.errors)
 	for addr, errors := range s.servers {
 		recent := *errors
@@ -104,7 +104,7 @@ func (s *Loop) Totals(servers map[string]*Server, hotKeys int) *Totals {
 	for addr, srv := range servers {
 		total.addServer(addr, &srv.Errors)
 	}
-	total.Commands = s.Commands
+	total.Commands, total.BytesIn, total.BytesOut = s.Commands, s.BytesIn, s.BytesOut
 	total.HotReads, total.HotDrops = s.HotReads, s.HotDrops
 	total.HotKeys = hotKeys
 	for i := range s.Family {
