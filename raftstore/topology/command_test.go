@@ -32,7 +32,7 @@ func bodies() []Body {
 		BackupDone{Location: "h:/b"},
 		SiteStandby{Site: "west"}, SitePromote{Site: "west", Force: true}, MasterAdopt{Group: 1}, SlotsConfirm{Job: 3, Epoch: 4}, SlotsRevert{Job: 3, Epoch: 4}, JobSkipStandby{ID: 3},
 		RotationBegin{Kind: SecretServers, New: "new", Force: true}, RotationAdvance{Kind: SecretServers, Epoch: 3, Skipped: "node n2"},
-		RestoreDone{Task: 9, Groups: []GroupAdd{{ID: 1, Servers: []Server{{Addr: "h:1"}}}}, Slots: []SlotRange{{End: 1023, Group: 1}}},
+		RestoreDone{Task: 9, Rules: []Rule{{Name: "r", Auto: new(Automatic)}}, Groups: []GroupAdd{{ID: 1, Servers: []Server{{Addr: "h:1"}}}}, Slots: []SlotRange{{End: 1023, Group: 1}}},
 		UserSet{Name: "ann", Rules: "on", Was: "off", Extended: true},
 		TokenAdd{Name: "aaaaaaaa", Key: strings.Repeat("a", 64), Until: 5}, TokenUse{Name: "aaaaaaaa", Node: "n2", Incarnation: "i2"},
 		JobCreate{Kind: JobMigrate, Moves: moves, Options: JobOptions{KeysPerSecond: 1, BytesPerSecond: 2, Consent: true, Separate: true}},
