@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"codis/migrate/fence"
-	"codis/raftstore/topology"
 	"codis/router/internal/routing"
 	"codis/router/resp"
 )
@@ -90,7 +89,7 @@ func (ps *pubsub) fanOut(c *channel, message []byte, resp3 bool) {
 }
 
 // listener returns a server's listener. If it must reconnect, subscribers may have missed messages. They are closed,
-// which makes client libraries resubscribe (COMMANDS P3).
+// which makes client libraries resubscribe (COMMANDS P3). That waits for the new listener, since SUBSCRIBE fails without it.
 func (ps *pubsub) listener(s *server) (*backend, error) {
 	if b := s.currentListener(); b != nil {
 		return b, nil
@@ -100,8 +99,8 @@ func (ps *pubsub) listener(s *server) (*backend, error) {
 		missed = missed || len(c.sessions) > 0
 	}
 	return ps.listen(s, func(reply []byte) {
-		if missed && !resp.IsError(reply) {
-			ps.closeAffected(s.Group)
+		if missed && !resp.IsError(reply) && ownsSlots(ps.l.table, s.Group) {
+			ps.closeSubscribers()
 		}
 	})
 }
@@ -174,28 +173,19 @@ func (ps *pubsub) checkListeners() {
 	}
 }
 
-// closeAffected closes the clients that may have missed a message of a group's master.
-func (ps *pubsub) closeAffected(group int) {
+// closeSubscribers closes the loop's subscribers after a gap in a master's messages. Any of them may have missed one, because
+// scripts and transactions publish on the group of their keys, whatever the channel.
+func (ps *pubsub) closeSubscribers() {
 	for _, s := range ps.l.sessions {
-		for sub := range s.subs.set {
-			if s.discovery.port != sentinelPort && ps.mayComeFrom(sub, group) {
-				s.abort()
-				break
-			}
+		if s.subs.active() && s.discovery.port != sentinelPort {
+			s.abort()
 		}
 	}
 }
 
-// mayComeFrom reports whether messages of a subscription may be published at a group.
-func (ps *pubsub) mayComeFrom(sub subscription, group int) bool {
-	if !slices.ContainsFunc(ps.l.table.Owners, func(index int) bool { return ps.l.table.Targets[index].Group == group }) {
-		return false // a group without slots receives no PUBLISH
-	}
-	if sub.kind == toPattern && strings.ContainsAny(sub.name, `*?[\`) || strings.HasPrefix(sub.name, eventPrefix) || strings.HasPrefix(sub.name, subkeyPrefix) {
-		return true
-	}
-	r := ps.l.table.Slots[topology.SlotOf([]byte(sub.name))]
-	return r == nil || r.Group == group
+// ownsSlots reports whether a group has slots. No message is published on a group without any.
+func ownsSlots(t *routing.Table, group int) bool {
+	return slices.ContainsFunc(t.Owners, func(index int) bool { return t.Targets[index].Group == group })
 }
 
 // ownerChannel carries marker messages that tell a loop when to switch to another server's messages. See handover and cutOver.
@@ -246,8 +236,8 @@ func (ps *pubsub) adopt(t *routing.Table) {
 			continue
 		}
 		delete(ps.handovers, group)
-		if !h.done() || h.to.role != routing.RoleMaster { // timed out or abandoned
-			ps.closeAffected(group)
+		if (!h.done() || h.to.role != routing.RoleMaster) && ownsSlots(t, group) { // timed out or abandoned
+			ps.closeSubscribers()
 		}
 	}
 	for group, next := range t.Switchovers {

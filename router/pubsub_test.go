@@ -125,8 +125,9 @@ func TestOutputLimitDoesNotLimitSubscriptions(t *testing.T) {
 	}
 }
 
-// TestOnlyAffectedSubscribersAreClosed checks that exactly the clients that may have missed a message are closed (COMMANDS P3).
-func TestOnlyAffectedSubscribersAreClosed(t *testing.T) {
+// TestSubscribersAreClosedAfterAGap checks that the loss of a listener closes the subscribers of all channels, because a script can
+// publish on any group (COMMANDS P3).
+func TestSubscribersAreClosedAfterAGap(t *testing.T) {
 	t.Parallel()
 	n := newPromoter(t, Config{})
 	one, two := keysOf(n.r, 1, 1, "a")[0], keysOf(n.r, 2, 1, "b")[0]
@@ -137,21 +138,43 @@ func TestOnlyAffectedSubscribersAreClosed(t *testing.T) {
 		}
 		return w
 	}
-	cut, stays, wild := subscribe("SUBSCRIBE", one), subscribe("SUBSCRIBE", two), subscribe("PSUBSCRIBE", two+"*")
-	n.master.Do(t, "CLIENT", "KILL", "TYPE", "pubsub")
-	cut.wantClosed()
-	wild.wantClosed()
-	cut = subscribe("SUBSCRIBE", one)
-	n.begin(topology.PromotionFailover)
-	n.waitAcked()
-	n.done()
-	cut.wantClosed()
-	cut = subscribe("SUBSCRIBE", one)
 	w := dialWire(t, n.r)
+	for _, interrupt := range []func(){
+		func() { n.master.Do(t, "CLIENT", "KILL", "TYPE", "pubsub") },
+		func() {
+			n.begin(topology.PromotionFailover)
+			n.waitAcked()
+			n.done()
+		},
+	} {
+		subscribers := []*wire{subscribe("SUBSCRIBE", one), subscribe("SUBSCRIBE", two), subscribe("PSUBSCRIBE", two+"*"), subscribe("PSUBSCRIBE", two)}
+		interrupt()
+		for _, subscriber := range subscribers {
+			subscriber.wantClosed()
+		}
+	}
+	first, second := subscribe("SUBSCRIBE", one), subscribe("SUBSCRIBE", two)
 	w.wantReply(":1\r\n", "PUBLISH", one, "x")
-	w.wantReply(":1\r\n", "PUBLISH", two, "y")
-	cut.wantNext("*3\r\n" + bulk("message") + bulk(one) + bulk("x"))
-	stays.wantNext("*3\r\n" + bulk("message") + bulk(two) + bulk("y"))
+	w.wantReply(":1\r\n", "EVAL", "return redis.call('publish',ARGV[1],'y')", "1", one, two)
+	first.wantNext("*3\r\n" + bulk("message") + bulk(one) + bulk("x"))
+	second.wantNext("*3\r\n" + bulk("message") + bulk(two) + bulk("y"))
+}
+
+// TestMessagesOfOneSlotKeepTheirOrder covers the order that guarantees.md promises: channels and script keys with a common hash tag.
+func TestMessagesOfOneSlotKeepTheirOrder(t *testing.T) {
+	t.Parallel()
+	r, _ := newCluster(t, 2, Config{Loops: 2})
+	subscriber, publisher := dialWire(t, r), dialWire(t, r)
+	subscriber.do("PSUBSCRIBE", "*")
+	const messages = 100
+	channel := func(i int) string { return fmt.Sprint("{app}:", i) }
+	for i := 0; i < messages; i += 2 {
+		publisher.do("PUBLISH", channel(i), "x")
+		publisher.do("EVAL", "return redis.call('publish',ARGV[1],'x')", "1", fmt.Sprint("key:{app}:", i), channel(i+1))
+	}
+	for i := range messages {
+		subscriber.wantNext("*4\r\n" + bulk("pmessage") + bulk("*") + bulk(channel(i)) + bulk("x"))
+	}
 }
 
 // TestSwitchoverLosesNoMessage checks that a switchover neither loses nor duplicates messages, and closes no client (COMMANDS P4).
