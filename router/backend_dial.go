@@ -58,7 +58,7 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 		return err
 	}
 	if b.key.tracked() {
-		_, err := client.Do(ctx, "CLIENT", "TRACKING", "ON")
+		_, err := client.Do(ctx, trackingCommand(b.key)...)
 		b.tracks = err == nil // without tracking, keys are polled on each tick
 	}
 	conn, err := client.Detach()

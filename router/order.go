@@ -60,13 +60,19 @@ func (n poolKey) db() int { return int(n) % maxDatabases }
 // trackedKeyBase is the first key of tracked connections, which receive RESP3 invalidations.
 const trackedKeyBase = 2 * maxDatabases
 
-func (n poolKey) tracked() bool { return n >= trackedKeyBase && n < listenerKey }
+func (n poolKey) tracked() bool { return n >= trackedKeyBase && n < listenerKey || n >= noLoopKeyBase }
 
 // listenerKey selects the pub/sub connection, see pubsub_listener.go.
 const listenerKey = 3 * maxDatabases
 
 // broadcastKey selects the connection for CLIENT TRACKING BCAST, see tracking_broadcast.go.
 const broadcastKey = 4 * maxDatabases
+
+// noLoopKeyBase is the first key of the tracked connections that belong to one client with NOLOOP, see tracker.noLoopOwners.
+const noLoopKeyBase = 5 * maxDatabases
+
+// base returns the key of the same kind of connection to database 0.
+func (n poolKey) base() poolKey { return n - poolKey(n.db()) }
 
 func (n poolKey) protocol() resp.Protocol {
 	if n >= maxDatabases {
@@ -78,7 +84,7 @@ func (n poolKey) protocol() resp.Protocol {
 // poolKey returns the pool key for the session's requests.
 func (s *session) poolKey() poolKey {
 	if s.tracking != nil && !s.tracking.broadcasts() {
-		return poolKey(s.db + trackedKeyBase)
+		return poolKey(s.db) + s.tracking.keyBase()
 	}
 	if s.protocol == resp.RESP3 {
 		return poolKey(s.db + maxDatabases)

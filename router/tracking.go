@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -21,11 +22,27 @@ const maxInvalidatedKeys = 1000
 type tracker struct {
 	l       *loop
 	clients int // with tracking enabled
-	// readers holds the sorted IDs of the clients that read each key, by slot and key. entries counts the IDs, and bytes estimates
-	// their memory.
-	readers        map[int]map[string][]int64
+	// readers holds the sorted readers of each key, by slot and key. entries counts them, and bytes estimates their memory.
+	readers        map[int]map[string][]reader
 	entries, bytes int
 	broadcast      broadcaster
+	// noLoopOwners marks the ranges of pool keys, from noLoopKeyBase, that belong to a client. Only the server knows which command
+	// changed a key, and it tells clients apart by connection, so a client with NOLOOP shares none (COMMANDS I6).
+	noLoopOwners [maxNoLoopClients]bool
+}
+
+// maxNoLoopClients limits a loop's clients that have their own server connections. NOLOOP has no effect for further clients.
+const maxNoLoopClients = 64
+
+// reader is a client that has read a key.
+type reader struct {
+	id int64
+	// base identifies the connections that report the key's next change; see poolKey.base.
+	base poolKey
+}
+
+func (r reader) compare(other reader) int {
+	return cmp.Or(cmp.Compare(r.id, other.id), cmp.Compare(r.base, other.base))
 }
 
 // tracking holds a session's CLIENT TRACKING options.
@@ -33,9 +50,10 @@ type tracking struct {
 	mode trackingMode
 	// prefixes are sorted, and set only with trackBroadcast.
 	prefixes []string
-	// noLoop has no effect, because servers cannot distinguish clients on a shared connection. Extra invalidations are
-	// harmless.
-	noLoop bool
+	noLoop   bool
+	// ownBase is the first pool key of the client's own connections, or 0. The client keeps them until it turns tracking off, even
+	// without noLoop, because the next owner's writes would not invalidate the keys that it has read.
+	ownBase poolKey
 	// caching is set by CLIENT CACHING, for the next command or transaction.
 	caching bool
 }
@@ -54,6 +72,22 @@ const (
 )
 
 func (t *tracking) broadcasts() bool { return t != nil && t.mode == trackBroadcast }
+
+// keyBase returns the pool key of the client's tracked connections to database 0.
+func (t *tracking) keyBase() poolKey {
+	if t.noLoop && t.ownBase != 0 {
+		return t.ownBase
+	}
+	return trackedKeyBase
+}
+
+// trackingCommand returns the command that sets up a tracked connection.
+func trackingCommand(key poolKey) []string {
+	if key >= noLoopKeyBase {
+		return []string{"CLIENT", "TRACKING", "ON", "NOLOOP"}
+	}
+	return []string{"CLIENT", "TRACKING", "ON"}
+}
 
 // wanted reports whether the current request is tracked.
 func (t *tracking) wanted() bool {
@@ -96,7 +130,10 @@ func (tr *tracker) configure(s *session, cmd *command.Command, args [][]byte) (t
 		}
 		if s.tracking == nil {
 			tr.clients++
+		} else {
+			next.ownBase = s.tracking.ownBase
 		}
+		tr.reserveConnections(next)
 		if s.tracking = next; next.broadcasts() {
 			resume := s.awaitStep(joinStep)
 			tr.broadcast.join(s, func() { tr.l.post(resume) })
@@ -108,6 +145,13 @@ func (tr *tracker) configure(s *session, cmd *command.Command, args [][]byte) (t
 	}
 	s.respond(cmd, []byte(refusal))
 	return true
+}
+
+// reserveConnections gives a client with NOLOOP its own pool keys, if any are free.
+func (tr *tracker) reserveConnections(t *tracking) {
+	if i := slices.Index(tr.noLoopOwners[:], false); i >= 0 && t.noLoop && t.ownBase == 0 && !t.broadcasts() {
+		tr.noLoopOwners[i], t.ownBase = true, poolKey(noLoopKeyBase+i*maxDatabases)
+	}
 }
 
 func parseTracking(options [][]byte) (t *tracking, refusal string) {
@@ -155,6 +199,9 @@ func (t *tracking) prefixList() []string {
 func (tr *tracker) disable(s *session) {
 	if s.tracking == nil {
 		return
+	}
+	if base := s.tracking.ownBase; base != 0 { // the connections stay open for the next owner
+		tr.noLoopOwners[(base-noLoopKeyBase)/maxDatabases] = false
 	}
 	s.tracking = nil
 	tr.broadcast.leave(s)
@@ -257,7 +304,7 @@ func (tr *tracker) track(s *session, q *request, from *server, keys []string) {
 			l.complete(q, reply)
 		}
 		if s := l.sessions[id]; s != nil && s.tracking != nil && !failed {
-			tr.record(s, at.db(), keys, from)
+			tr.record(s, at, keys, from)
 		}
 	}
 }
@@ -268,24 +315,24 @@ func (s *server) tracks(at poolKey) bool {
 }
 
 // record registers a client's keys, and immediately invalidates those whose next change could be missed (COMMANDS I3).
-func (tr *tracker) record(s *session, db int, keys []string, from *server) {
-	l := tr.l
+func (tr *tracker) record(s *session, at poolKey, keys []string, from *server) {
+	l, who := tr.l, reader{s.id, at.base()}
 	var untracked []string
 	for _, key := range keys {
-		slot := l.table.Placement.Slot(db, []byte(key))
+		slot := l.table.Placement.Slot(at.db(), []byte(key))
 		if r := l.table.Slots[slot]; from == nil || r == nil || r.Group != from.Group || !l.leased() {
 			untracked = append(untracked, key)
 			continue
 		}
 		if tr.readers == nil {
-			tr.readers = make(map[int]map[string][]int64)
+			tr.readers = make(map[int]map[string][]reader)
 		}
 		if tr.readers[slot] == nil {
-			tr.readers[slot] = make(map[string][]int64)
+			tr.readers[slot] = make(map[string][]reader)
 		}
 		readers := tr.readers[slot][key]
-		if i, known := slices.BinarySearch(readers, s.id); !known {
-			tr.readers[slot][key] = slices.Insert(readers, i, s.id)
+		if i, known := slices.BinarySearchFunc(readers, who, reader.compare); !known {
+			tr.readers[slot][key] = slices.Insert(readers, i, who)
 			tr.entries++
 			tr.bytes += trackedKeyCost + len(key)
 		}
@@ -298,28 +345,33 @@ func (tr *tracker) record(s *session, db int, keys []string, from *server) {
 	}
 }
 
-// evictOne invalidates an arbitrary key.
+// evictOne invalidates an arbitrary key for at least one of its readers.
 func (tr *tracker) evictOne() {
 	for slot, keys := range tr.readers {
 		for key := range keys {
-			tr.invalidateKey(slot, key)
+			tr.invalidateKey(slot, key, keys[key][0].base)
 			return
 		}
 	}
 }
 
-// invalidateKey notifies and removes the readers of a key.
-func (tr *tracker) invalidateKey(slot int, key string) {
-	readers := tr.readers[slot][key]
-	if len(readers) == 0 {
-		return
-	}
-	tr.entries -= len(readers)
-	tr.bytes -= len(readers) * (trackedKeyCost + len(key))
-	if delete(tr.readers[slot], key); len(tr.readers[slot]) == 0 {
+// invalidateKey notifies and removes the clients that read a key on the connections that base identifies.
+func (tr *tracker) invalidateKey(slot int, key string, base poolKey) {
+	var notify []int64
+	rest := slices.DeleteFunc(tr.readers[slot][key], func(r reader) bool {
+		if r.base == base {
+			notify = append(notify, r.id)
+		}
+		return r.base == base
+	})
+	tr.entries -= len(notify)
+	tr.bytes -= len(notify) * (trackedKeyCost + len(key))
+	if len(rest) > 0 {
+		tr.readers[slot][key] = rest
+	} else if delete(tr.readers[slot], key); len(tr.readers[slot]) == 0 {
 		delete(tr.readers, slot)
 	}
-	for _, id := range readers {
+	for _, id := range notify { // last, because a push may close the client and reset the tracker
 		if s := tr.l.sessions[id]; s != nil && s.tracking != nil {
 			s.push(invalidation([]string{key}))
 		}
@@ -337,8 +389,8 @@ func (tr *tracker) removeSlots(in func(slot int) bool) map[*session][]string {
 		for key, readers := range keys {
 			tr.entries -= len(readers)
 			tr.bytes -= len(readers) * (trackedKeyCost + len(key))
-			for _, id := range readers {
-				if s := tr.l.sessions[id]; s != nil && s.tracking != nil {
+			for i, r := range readers {
+				if s := tr.l.sessions[r.id]; s != nil && s.tracking != nil && (i == 0 || readers[i-1].id != r.id) {
 					kept[s] = append(kept[s], key)
 				}
 			}
@@ -408,7 +460,7 @@ func (b *backend) onInvalidation(message []byte) {
 	}
 	for _, key := range r.Array[1].Array {
 		b.l.blocker.invalidateKey(waitKey{b.key.db(), string(key.Str)})
-		b.l.tracker.invalidateKey(b.l.table.Placement.Slot(b.key.db(), key.Str), string(key.Str))
+		b.l.tracker.invalidateKey(b.l.table.Placement.Slot(b.key.db(), key.Str), string(key.Str), b.key.base())
 		if b.l.hot != nil {
 			b.l.hot.InvalidateName(b.key.db(), key.Str)
 		}

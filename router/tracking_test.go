@@ -59,6 +59,9 @@ func TestTrackingMatchesRedis(t *testing.T) {
 		"GET {a}m", "other-client SET {a}m 4", "CLIENT CACHING YES", "CLIENT TRACKINGINFO", "GET {a}m", "GET {a}n", "other-client MSET {a}n 1 {a}m 5", "invalidation",
 		"CLIENT CACHING YES", "MULTI", "GET {a}m", "GET {a}o", "EXEC", "GET {a}n", "other-client MSET {a}n 1 {a}m 5", "invalidation",
 		"CLIENT TRACKING OFF", "CLIENT TRACKING ON OPTOUT", "CLIENT CACHING NO", "GET {a}q", "GET {a}r", "other-client MSET {a}q 1 {a}r 5", "invalidation",
+		"CLIENT TRACKING OFF", "CLIENT TRACKING ON NOLOOP", "GET {a}t", "SET {a}t 1", "GET {a}t", "other-client SET {a}t 2", "invalidation",
+		"GET {a}t", "MULTI", "INCR {a}t", "GET {a}t", "EXEC", "SETNX {a}t 0", "other-client SET {a}t 4", "invalidation",
+		"GET {a}t", "CLIENT TRACKING ON", "SET {a}t 5", "invalidation", "CLIENT TRACKING ON NOLOOP",
 		"GET {a}r", "FLUSHALL", "invalidation", "RESET", "CLIENT TRACKINGINFO",
 	} {
 		args := strings.Fields(line)
@@ -76,6 +79,39 @@ func TestTrackingMatchesRedis(t *testing.T) {
 		}
 	}
 	p.routed.wantReply("-ERR CLIENT TRACKING needs RESP3, see HELLO 3\r\n", "CLIENT", "TRACKING", "ON")
+}
+
+// TestNoLoopSparesOnlyTheWriter runs the scripts of a lock, as rueidislock does, among clients of one loop (COMMANDS I6).
+func TestNoLoopSparesOnlyTheWriter(t *testing.T) {
+	resptest.Needs(t, 7, 0)
+	t.Parallel()
+	r, _ := newCluster(t, 1, Config{Loops: 1})
+	const acquire = "redis.call('set',KEYS[1],'v','nx') return redis.call('get',KEYS[1])"
+	const extend = "redis.call('pexpire',KEYS[1],100000) return redis.call('get',KEYS[1])"
+	holder, waiter, plain := dialTracking(t, r, "NOLOOP"), dialTracking(t, r, "NOLOOP"), dialTracking(t, r)
+	for range maxNoLoopClients { // turning tracking off frees the connections
+		waiter.do("CLIENT", "TRACKING", "OFF")
+		waiter.do("CLIENT", "TRACKING", "ON", "NOLOOP")
+	}
+	for range 2 {
+		for _, w := range []*wire{holder, waiter, plain} { // a write that changes nothing invalidates nothing
+			w.wantReply(bulk("v"), "EVAL", acquire, "1", "lock")
+		}
+		holder.wantReply(bulk("v"), "EVAL", extend, "1", "lock")
+		waiter.wantNext(invalidate("lock"))
+		plain.wantNext(invalidate("lock"))
+		holder.wantReply(":1\r\n", "EXISTS", "lock")
+		holder, waiter = waiter, holder
+		holder.wantReply(":1\r\n", "EVAL", "return redis.call('del','lock')", "0") // an undeclared key
+		waiter.wantNext(invalidate("lock"))
+	}
+	var last *wire
+	for range maxNoLoopClients - 1 {
+		last = dialTracking(t, r, "NOLOOP")
+	}
+	last.do("GET", "k") // beyond the limit, a client shares its connections
+	plain.do("SET", "k", "1")
+	last.wantNext(invalidate("k"))
 }
 
 // TestInvalidationFollowsReplies checks that an invalidation does not overtake a reply that may hold the old value (COMMANDS I2).
@@ -199,7 +235,7 @@ func TestClientCachesConverge(t *testing.T) {
 	var reads atomic.Int64
 	var wg sync.WaitGroup
 	for i := range caches {
-		c := &cache{dialTracking(t, n.r), make(map[string]string)}
+		c := &cache{dialTracking(t, n.r, []string{"NOLOOP"}[:i%2]...), make(map[string]string)}
 		caches[i] = c
 		rng := rand.New(rand.NewPCG(2, uint64(i)))
 		wg.Go(func() {
