@@ -36,7 +36,7 @@ type FindingKind string
 const (
 	// FindUnassigned reports slots that no group owns.
 	FindUnassigned FindingKind = "slots-unassigned"
-	// FindOrphans reports keys on a master whose slots belong to another group.
+	// FindOrphans reports keys on a master whose slots belong to another group, or that a rule job has quarantined.
 	FindOrphans FindingKind = "orphans"
 	// FindUnserved reports keys that clients cannot reach, such as keys in unassigned slots.
 	FindUnserved FindingKind = "keys-unserved"
@@ -177,10 +177,19 @@ func findingsOf(g topology.Group, f keyspace.Findings, unserved slotSet) List[Fi
 			report = append(report, Finding{Kind: kind, Group: orNull(GroupID(g.ID)), Count: count, Text: fmt.Sprintf(format, args...)})
 		}
 	}
-	add(FindOrphans, f.Foreign.Keys, "%s has about %d keys in slots that other groups own, such as %s: clients cannot reach them; "+
-		"CODIS.FSCK REPAIR RESCUE moves them to their owners, CODIS.FSCK REPAIR ORPHANS deletes them; "+
-		"if scripts wrote them, see CODIS.COLOCATE SUGGEST instead", g.Master, f.Foreign.Keys, f.Foreign.Example)
-	if f.Ticket && f.Foreign.Keys == 0 {
+	var orphans []string
+	if f.Foreign.Keys > 0 {
+		orphans = append(orphans, fmt.Sprintf("%s has about %d keys in slots that other groups own, such as %s: clients cannot reach them; "+
+			"CODIS.FSCK REPAIR RESCUE moves them to their owners, CODIS.FSCK REPAIR ORPHANS deletes them; "+
+			"if scripts wrote them, see CODIS.COLOCATE SUGGEST instead", g.Master, f.Foreign.Keys, f.Foreign.Example))
+	}
+	if f.Quarantined.Keys > 0 {
+		orphans = append(orphans, fmt.Sprintf("%s has about %d keys that a rule job quarantined, such as %s: clients cannot reach them; "+
+			"CODIS.FSCK REPAIR ORPHANS deletes them, CODIS.FSCK REPAIR RESCUE restores them even if clients have deleted them since",
+			g.Master, f.Quarantined.Keys, f.Quarantined.Example))
+	}
+	add(FindOrphans, f.Foreign.Keys+f.Quarantined.Keys, "%s", strings.Join(orphans, "; "))
+	if f.Ticket && orphans == nil {
 		add(FindRescue, 1, "%s: a rescue was interrupted before its cleanup: CODIS.FSCK REPAIR RESCUE completes it", g.Master)
 	}
 	add(FindUnserved, f.Unserved.Keys, "%s has about %d keys in unassigned slots, such as %s: %s",

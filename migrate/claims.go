@@ -39,6 +39,10 @@ type claims struct {
 	mu     sync.Mutex
 	target *pipeline.Conn
 	latest map[int][][]byte // the key names passed to the last Claim call, by database
+	// source is a connection to the source if the job resolves name conflicts, and nil otherwise (SAFETY C6).
+	source *pipeline.Conn
+	// quarantined counts the keys that have lost a name conflict, parallel to groups.
+	quarantined [2]int
 }
 
 // releaseEvery is the interval at which names written by clients are removed from the set.
@@ -53,6 +57,12 @@ func (b *batch) openClaims(ctx context.Context, s *topology.State, name string) 
 	if c.target, err = b.connectAsOwner(ctx, s, b.to, name); err != nil {
 		return nil, err
 	}
+	if s.Jobs[b.job].Options.Consent {
+		if c.source, err = b.connectAsOwner(ctx, s, b.from, name); err != nil {
+			c.target.Close()
+			return nil, err
+		}
+	}
 	if err = b.confirm(ctx); err == nil {
 		_, err = mover.Drop(ctx, c.target, claimed(c.set))
 	}
@@ -64,12 +74,15 @@ func (b *batch) openClaims(ctx context.Context, s *topology.State, name string) 
 		c.follower, err = stream.Follow(ctx, b.c.options(s, b.to, s.Groups[b.to].Master, toolName), handler)
 	}
 	if err != nil && !errors.Is(err, stream.ErrRefused) {
-		c.target.Close()
+		c.disconnect()
 		return nil, err
 	}
 	// Cancelling the batch must not break the connection before settle has used it.
 	ctx, c.stop = context.WithCancel(context.WithoutCancel(ctx))
 	c.releaser.Go(func() { c.target.KeepAlive(ctx) })
+	if c.source != nil {
+		c.releaser.Go(func() { c.source.KeepAlive(ctx) })
+	}
 	c.releaser.Go(func() {
 		for catchup.Sleep(ctx, releaseEvery) == nil {
 			c.mu.Lock()
@@ -87,6 +100,7 @@ func (c *claims) written(w stream.Write) {
 		c.marked = w.Transaction
 	case w.Transaction != 0 && w.Transaction == c.marked:
 	case w.Command == "del", w.Command == "unlink", w.Command == "hdel": // may be an expiry rather than a client write
+	case w.Command == "rename" && slices.ContainsFunc(w.Keys, fence.IsReserved): // see quarantine
 	case !fence.IsReserved(w.Key) && c.match(w.DB, w.Key):
 		c.touchedMu.Lock()
 		defer c.touchedMu.Unlock()
@@ -136,15 +150,45 @@ func (c *claims) Claim(ctx context.Context, db int, writes, deletions [][]byte) 
 	if err != nil {
 		return nil, err
 	}
-	if len(taken) > 0 {
-		return nil, &conflict{c.state, c.groups, db, taken}
+	superseded, err := c.resolve(ctx, db, taken)
+	if err != nil {
+		return nil, err
 	}
-	if _, _, err = partition(ctx, c.target, db, fresh, "SADD", c.set); err != nil {
+	if _, _, err = partition(ctx, c.target, db, slices.DeleteFunc(fresh, superseded.Has), "SADD", c.set); err != nil {
 		return nil, err
 	}
 	c.latest[db] = writes
-	copies, _, err = partition(ctx, c.target, db, deletions, "SISMEMBER", c.set)
+	if copies, _, err = partition(ctx, c.target, db, deletions, "SISMEMBER", c.set); err == nil && len(superseded) > 0 {
+		err = superseded
+	}
 	return copies, err
+}
+
+// resolve handles names that exist on both servers. It quarantines the source's key if the target serves the name, and otherwise the
+// target's. It returns the former, or an error if the job may not resolve conflicts.
+func (c *claims) resolve(ctx context.Context, db int, names [][]byte) (mover.Superseded, error) {
+	if len(names) == 0 {
+		return nil, nil
+	}
+	if c.source == nil {
+		return nil, &conflict{c.state, c.groups, db, names}
+	}
+	var losers [2][][]byte
+	superseded, placement := mover.Superseded{}, c.state.Placement()
+	for _, name := range names {
+		if c.state.Slots[placement.Slot(db, pipeline.Text(name))].Group == c.groups[1] {
+			losers[0], superseded[string(name)] = append(losers[0], name), true
+		} else {
+			losers[1] = append(losers[1], name)
+		}
+	}
+	for i, conn := range []*pipeline.Conn{c.source, c.target} {
+		n, err := quarantine(ctx, conn, db, losers[i])
+		if c.quarantined[i] += n; err != nil {
+			return nil, err
+		}
+	}
+	return superseded, nil
 }
 
 // grace bounds how long a failed batch waits for the target to update the set of claims.
@@ -204,6 +248,13 @@ func (c *claims) close() {
 	c.releaser.Wait()
 	if c.follower != nil {
 		c.follower.Close()
+	}
+	c.disconnect()
+}
+
+func (c *claims) disconnect() {
+	if c.source != nil {
+		c.source.Close()
 	}
 	c.target.Close()
 }

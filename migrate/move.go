@@ -108,7 +108,15 @@ func (b *batch) execute(ctx context.Context, s *topology.State, unfollowed bool)
 		if b.claims, err = b.openClaims(before, s, name); err != nil {
 			return err
 		}
-		defer b.claims.close()
+		defer func() {
+			b.claims.close()
+			for i, group := range b.claims.groups {
+				b.noteQuarantined(ctx, group, b.claims.quarantined[i], "also existed in another group")
+			}
+		}()
+		if err := b.quarantineStale(before, s, name); err != nil {
+			return err
+		}
 	}
 	if err := b.open(before, s, name, unfollowed); err != nil {
 		return err

@@ -68,62 +68,74 @@ func (z sizing) estimateRule(ctx context.Context, sample int64) (report Report) 
 	return report
 }
 
-// checkNames looks for keys that match the rule and exist in two groups under the same name. One of each such pair must be
-// stranded, that is, outside the group that serves its name, so only stranded keys are looked up.
+// checkNames looks for orphans that match the rule. Stale ones are quarantined. A stranded one is gathered, and is in conflict if its
+// name also exists in another group.
 func (c *Controller) checkNames(ctx context.Context, s *topology.State, j topology.Job, pairs []pairMoves) (Check, error) {
 	var groups []int
 	for _, p := range pairs {
 		groups = append(groups, p.from, p.to)
 	}
 	slices.Sort(groups)
-	rule, _ := s.Rule(j.Rule)
-	stranded, found, err := c.findConflict(ctx, s, s.Unit(rule), slices.Compact(groups))
+	found, err := c.findOrphans(ctx, newStaleKeys(s, j), slices.Compact(groups))
 	check := Check{Name: "conflicts", Result: ResultOK, Text: "no key exists in two groups"}
 	switch {
-	case found != nil:
-		check.Result, check.Text, err = ResultFail, found.Error(), nil
+	case found.conflict != nil && j.Options.Consent:
+		check.Result, check.Text, err = ResultWarn, "some keys exist in two groups; the job keeps one copy of each and quarantines the others", nil
+	case found.conflict != nil:
+		check.Result, check.Text, err = ResultFail, found.conflict.Error(), nil
 	case expired(ctx):
 		check.Result, check.Text, err = ResultWarn, "there are too many keys to check now; the job checks each key before copying it", nil
 	case err != nil:
 		check.Result, check.Text = ResultFail, "the check is incomplete"
-	case stranded > 0 && j.Kind == topology.JobColocate:
-		check.Text += fmt.Sprintf("; %d stranded keys become reachable", stranded)
-	case stranded > 0:
-		check.Result, check.Text = ResultWarn, fmt.Sprintf("%d matching keys are stranded in other groups and may become reachable; see CODIS.FSCK", stranded)
+	case found.stale > 0:
+		check.Result, check.Text = ResultWarn, fmt.Sprintf("%d matching keys are orphaned and may be outdated, so the job quarantines them; see CODIS.FSCK", found.stale)
+		fallthrough
+	default:
+		if found.stranded > 0 {
+			check.Text += fmt.Sprintf("; %d stranded keys become reachable", found.stranded)
+		}
 	}
 	return check, err
 }
 
-func (c *Controller) findConflict(ctx context.Context, s *topology.State, unit mover.Match, groups []int) (stranded int, found *conflict, err error) {
+// orphanCount is the result of findOrphans, which stops at the first conflict.
+type orphanCount struct {
+	stale, stranded int
+	conflict        *conflict
+}
+
+func (c *Controller) findOrphans(ctx context.Context, k staleKeys, groups []int) (found orphanCount, err error) {
 	conns := map[int]*pipeline.Conn{}
 	for _, group := range groups {
-		if conns[group], err = c.open(ctx, s, group); err != nil {
-			return 0, nil, err
+		if conns[group], err = c.open(ctx, k.state, group); err != nil {
+			return found, err
 		}
 		defer conns[group].Close()
 	}
-	placement := s.Placement()
 	for _, group := range groups {
-		list := mover.Scan(func(db int, key []byte) bool { return unit(db, key) && s.Slots[placement.Slot(db, key)].Group != group })
-		if err := list(ctx, conns[group], func(db pipeline.Database, names [][]byte) error {
-			stranded += len(names)
+		if err := k.orphans(group)(ctx, conns[group], func(db pipeline.Database, names [][]byte) error {
+			stale, stranded, err := k.split(ctx, conns[group], group, db, names)
+			if err != nil {
+				return err
+			}
+			found.stale, found.stranded = found.stale+len(stale), found.stranded+len(stranded)
 			for _, other := range groups {
 				if other == group {
 					continue
 				}
-				both, _, err := partition(ctx, conns[other], db.Number, names, "EXISTS")
+				both, _, err := partition(ctx, conns[other], db.Number, stranded, "EXISTS")
 				if err != nil {
 					return err
 				}
 				if len(both) > 0 {
-					found = &conflict{s, [2]int{group, other}, db.Number, both}
-					return found
+					found.conflict = &conflict{k.state, [2]int{group, other}, db.Number, both}
+					return found.conflict
 				}
 			}
 			return nil
 		}); err != nil {
-			return stranded, found, err
+			return found, err
 		}
 	}
-	return stranded, nil, nil
+	return found, nil
 }

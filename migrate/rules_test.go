@@ -8,6 +8,7 @@ import (
 
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
+	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
 
@@ -129,6 +130,142 @@ func TestRuleGathersStrandedKeysAndReportsConflicts(t *testing.T) {
 		t.Errorf("%s of 6 keys were gathered", n)
 	}
 	checkSame(t, "the cluster", c.placedKeys(), want)
+}
+
+// restartFromSnapshot restarts a group's master with the data of its last SAVE, and records the new process.
+func (c *cluster) restartFromSnapshot(group int) {
+	c.tb.Helper()
+	c.master(group).Kill()
+	c.master(group).Restart(c.tb)
+	c.record()
+}
+
+// takeQuarantined deletes the quarantined keys of all groups, and returns their values by original name.
+func (c *cluster) takeQuarantined() map[string][]string {
+	c.tb.Helper()
+	values := map[string][]string{}
+	for group := range c.servers {
+		client := c.master(group).Client(c.tb)
+		for _, name := range resptest.Do(c.tb, client, "KEYS", "*").Strings() {
+			if key, ok := fence.ParseQuarantineKey([]byte(name)); ok {
+				values[string(key)] = append(values[string(key)], resptest.Do(c.tb, client, "GET", name).Text())
+				resptest.Do(c.tb, client, "DEL", name)
+			}
+		}
+	}
+	return values
+}
+
+// TestStaleKeysStayUnreachable covers SAFETY C5. Group 2 restarts with keys that have moved to another group, where clients have
+// deleted all but one.
+func TestStaleKeysStayUnreachable(t *testing.T) {
+	t.Parallel()
+	migration := topology.JobCreate{Kind: topology.JobMigrate, Moves: []topology.SlotMove{{Start: 300, End: 599, From: 2, To: 1}}}
+	atTwo := topology.Rule{Name: "q", Prefixes: []string{"q"}, Slot: 650}
+	for name, tc := range map[string]struct {
+		away, back topology.Body
+		scripted   bool
+	}{
+		"rule deleted":         {away: topology.RuleAdd{Rule: queueRule}, back: topology.RuleDel{Name: "q"}},
+		"rule widened":         {away: topology.RuleAdd{Rule: queueRule}, back: topology.RuleAdd{Rule: atTwo, Replace: true}},
+		"rule added":           {away: migration, back: topology.RuleAdd{Rule: queueRule}},
+		"rule added by script": {away: migration, back: topology.RuleAdd{Rule: queueRule}, scripted: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c, _ := sharded(t, 0)
+			c.record()
+			keys := resptest.Keys(20, "q:", func(slot int) bool { return slot >= 300 && slot < 600 })
+			for _, key := range keys {
+				c.at(2, "SET", key, "old")
+			}
+			c.at(2, "SAVE")
+			leader := c.lead()
+			c.waitDone(c.store.Must(tc.away))
+			c.at(1, append([]string{"DEL"}, keys...)...)
+			c.at(1, "SET", keys[0], "new")
+			c.restartFromSnapshot(2)
+			dryRun := func(want string) {
+				s := c.store.State()
+				planned, _ := topology.Apply(s, s.Epoch+1, topology.Command{Body: tc.back})
+				if report, err := leader.PreflightRule(t.Context(), planned); err != nil || report.Err() != nil || !strings.Contains(fmt.Sprint(report), want) {
+					t.Errorf("the dry run reports %v, %v; want %q", report, err, want)
+				}
+			}
+			want := map[string]string{keys[0]: "new"}
+			if tc.scripted {
+				c.store.Must(topology.AffinitiesSet{Affinities: []topology.Affinity{{Kind: topology.AffinityScript, Keys: []topology.KeyPrefix{{Prefix: "q:"}}}}})
+				stranded := resptest.Keys(1, "q:stranded", func(slot int) bool { return slot >= 300 && slot < 600 })[0]
+				want[stranded] = "live"
+				resptest.WaitFor(t, "an uptime above the resolution of idle times", func() bool {
+					return resp.ParseInfo(c.at(2, "INFO", "server")).Int("uptime_in_seconds") >= 3
+				})
+				c.at(2, "SET", stranded, "live")
+				c.store.Must(topology.GroupRollback{Group: 2, Evidence: "older data"})
+				dryRun("21 matching keys are orphaned") // the recovery may have read all keys to compare two servers
+				c.store.Must(topology.GroupRollback{Group: 2})
+			}
+			dryRun("20 matching keys are orphaned")
+			c.waitDone(c.store.Must(tc.back))
+			if got := c.takeQuarantined(); len(got) != len(keys) || fmt.Sprint(got[keys[0]]) != "[old]" {
+				t.Errorf("quarantined: %v", got)
+			}
+			if got := c.placedKeys(); len(got) != len(want) {
+				t.Errorf("clients see %v, want %v", got, want)
+			}
+			for key, value := range want {
+				if got := c.at(c.serving(c.store.State().Placement().Slot(0, []byte(key))), "GET", key); got != value {
+					t.Errorf("%s is %q, want %q", key, got, value)
+				}
+			}
+		})
+	}
+}
+
+// TestStaleKeysBlockAMigration checks that slots do not return to a group that has restarted with their former keys, as in a scale-in.
+func TestStaleKeysBlockAMigration(t *testing.T) {
+	t.Parallel()
+	c, _ := sharded(t, 20)
+	c.record()
+	c.at(2, "SAVE")
+	c.lead()
+	c.waitDone(c.store.Must(topology.RuleAdd{Rule: queueRule}))
+	c.restartFromSnapshot(2)
+	c.waitReason(c.migrate(topology.JobOptions{}, topology.SlotMove{End: 299, From: 1, To: 2}), "stray keys")
+}
+
+// TestRuleJobWithConsentResolvesConflicts covers SAFETY C6, while a script keeps stranding a key in every group.
+func TestRuleJobWithConsentResolvesConflicts(t *testing.T) {
+	t.Parallel()
+	c, _ := sharded(t, 100)
+	var names []string
+	for owner := 1; owner <= 3; owner++ {
+		names = append(names, c.hashedTo(owner, "q:small"), c.hashedTo(owner, "q:large"))
+		for group := 1; group <= 3; group++ {
+			c.at(group, "SET", names[len(names)-2], fmt.Sprint(group))
+			c.at(group, "SET", names[len(names)-1], fmt.Sprint(group)+strings.Repeat("x", 2<<20))
+		}
+	}
+	c.lead()
+	job := c.store.Must(topology.RuleAdd{Rule: queueRule, Options: topology.JobOptions{Consent: true}})
+	counter, clients := c.hashedTo(1, "q:counter"), []*resp.Client{c.master(1).Client(t), c.master(2).Client(t), c.master(3).Client(t)}
+	count := 0
+	resptest.WaitFor(t, "the job", func() bool {
+		for _, client := range clients {
+			resptest.Do(t, client, "INCR", counter)
+		}
+		count++
+		return c.job(job).State.Finished()
+	})
+	if got := c.at(1, "GET", counter); got != fmt.Sprint(count) {
+		t.Errorf("the visible counter is %s after %d increments", got, count)
+	}
+	quarantined := c.takeQuarantined()
+	for i, name := range names {
+		if got := c.at(1, "GETRANGE", name, "0", "0"); got != fmt.Sprint(1+i/2) || len(quarantined[name]) != 2 {
+			t.Errorf("%s has the value of group %s, and %d quarantined copies", name, got, len(quarantined[name]))
+		}
+	}
 }
 
 // slowRule starts a throttled job that adds queueRule, and returns once the target has the first copies.

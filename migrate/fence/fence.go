@@ -3,6 +3,7 @@
 package fence
 
 import (
+	"bytes"
 	"strconv"
 	"strings"
 )
@@ -30,6 +31,8 @@ const (
 	// keys that have arrived. See package keyspace.
 	TicketKey     = Prefix + "ticket"
 	BroughtPrefix = Prefix + "brought:"
+
+	quarantinePrefix = Prefix + "quarantine:"
 )
 
 // CountPermanent returns the command that counts a server's permanent reserved keys, so that key counts can exclude them.
@@ -133,6 +136,21 @@ func AppendFenceKey(dst []byte, epoch uint64) []byte {
 // has its own set.
 func ClaimsKey(job uint64, from int) string {
 	return Prefix + "claims:" + strconv.FormatUint(job, 10) + ":" + strconv.Itoa(from)
+}
+
+// QuarantineKey returns the name under which an orphaned key is kept out of the reach of clients and jobs. id distinguishes several
+// copies of the key.
+func QuarantineKey(id uint64, key []byte) string {
+	return quarantinePrefix + strconv.FormatUint(id, 36) + ":" + string(key)
+}
+
+// ParseQuarantineKey returns the original name of a quarantined key. ok is false for other keys.
+func ParseQuarantineKey(name []byte) (key []byte, ok bool) {
+	rest, ok := bytes.CutPrefix(name, []byte(quarantinePrefix))
+	if ok {
+		_, key, ok = bytes.Cut(rest, []byte(":"))
+	}
+	return key, ok
 }
 
 // Limits defines the memory size and element count above which a key is large. DUMP and RESTORE of a large key would block a server

@@ -49,6 +49,8 @@ type Findings struct {
 	Foreign, Unserved Count
 	// Hidden counts the keys in databases that clients cannot use.
 	Hidden Count
+	// Quarantined counts the orphans that rule jobs have renamed. The example is an original name.
+	Quarantined Count
 	// Unknown counts the reserved keys whose names this version does not recognize.
 	Unknown Count
 	// LeftOver lists the reserved keys of finished migrations. Others lists the reserved keys, including fence.GroupKey, of a
@@ -123,6 +125,10 @@ func (f *Findings) add(ctx context.Context, c *resp.Client, q Question, p Page, 
 		return nil
 	}
 	for _, name := range p.Reserved {
+		if key, ok := fence.ParseQuarantineKey(name); ok {
+			f.Quarantined.add(key, p.DB)
+			continue
+		}
 		r, known, err := resolveEpoch(ctx, c, Reserved{DB: p.DB, Name: string(name)})
 		switch {
 		case err != nil:

@@ -94,7 +94,8 @@ type script struct {
 	keys, args [][]byte
 }
 
-// DeleteForeign deletes the keys of slots that other groups serve from all databases, and returns the number deleted.
+// DeleteForeign deletes quarantined keys and the keys of slots that other groups serve from all databases, and returns the number
+// deleted.
 func DeleteForeign(ctx context.Context, t redis.Target, g Guard) (deleted int64, err error) {
 	c, err := redis.Dial(ctx, t)
 	if err != nil {
@@ -119,6 +120,11 @@ func deletePage(ctx context.Context, c *resp.Client, p Page, g Guard) (int64, er
 		for _, key := range p.Keys {
 			if permit.Foreign(permit.Placement.Slot(p.DB, key.Name)) {
 				s.keys = append(s.keys, key.Name)
+			}
+		}
+		for _, name := range p.Reserved {
+			if _, quarantined := fence.ParseQuarantineKey(name); quarantined {
+				s.keys = append(s.keys, name)
 			}
 		}
 		return s

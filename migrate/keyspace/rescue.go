@@ -195,11 +195,75 @@ func (b *rescuer) resume(ctx context.Context, group int) error {
 	return nil
 }
 
-// rescuePage moves one SCAN page of orphaned keys to the groups that own their slots.
+// releaseScript renames each odd key to the following one, unless that exists. The result for a pair is 1 if it was renamed, 0 if the
+// name is taken, or -1 if the key is missing.
+const releaseScript = deadlineCheck + `local out={}
+for i=1,#KEYS,2 do
+out[#out+1]=redis.call('EXISTS',KEYS[i])==0 and -1 or redis.call('RENAMENX',KEYS[i],KEYS[i+1])
+end
+return out`
+
+// release gives a page's quarantined keys their original names, and returns those that are then ordinary orphans. A key stays in
+// quarantine if its owner has that name.
+func (b *rescuer) release(ctx context.Context, p Page) (orphans []Key, err error) {
+	s := script{text: releaseScript}
+	for _, name := range p.Reserved {
+		key, quarantined := fence.ParseQuarantineKey(name)
+		if !quarantined {
+			continue
+		}
+		if taken, err := b.existsElsewhere(ctx, p.DB, key); err != nil {
+			return nil, err
+		} else if taken {
+			b.result.Taken.add(key, p.DB)
+		} else {
+			s.keys = append(s.keys, name, key)
+		}
+	}
+	if len(s.keys) == 0 {
+		return nil, nil
+	}
+	r, err := b.from.run(ctx, p.DB, s)
+	for i, result := range r.Array {
+		switch key := s.keys[2*i+1]; {
+		case result.Int == 0:
+			b.result.Taken.add(key, p.DB)
+		case result.Int < 0:
+		case b.Owner(b.Placement.Slot(p.DB, key)) == b.From:
+			b.result.Home++
+		default:
+			orphans = append(orphans, Key{Name: key})
+		}
+	}
+	return orphans, err
+}
+
+// existsElsewhere reports whether another group than the source serves a key and has it.
+func (b *rescuer) existsElsewhere(ctx context.Context, db int, key []byte) (bool, error) {
+	owner := b.Owner(b.Placement.Slot(db, key))
+	if owner == 0 || owner == b.From {
+		return false, nil
+	}
+	m, err := b.master(ctx, owner)
+	if err == nil {
+		err = m.selectDB(ctx, db)
+	}
+	if err != nil {
+		return false, err
+	}
+	r, err := m.c.DoBytes(ctx, []byte("EXISTS"), key)
+	return r.Int > 0, err
+}
+
+// rescuePage moves one SCAN page of orphaned and quarantined keys to the groups that own their slots.
 func (b *rescuer) rescuePage(ctx context.Context, p Page) error {
 	b.from.db = p.DB
+	released, err := b.release(ctx, p)
+	if err != nil {
+		return err
+	}
 	orphans := map[int][][]byte{}
-	for _, key := range p.Keys {
+	for _, key := range append(p.Keys, released...) {
 		if owner := b.Owner(b.Placement.Slot(p.DB, key.Name)); owner != 0 && owner != b.From {
 			orphans[owner] = append(orphans[owner], key.Name)
 		}

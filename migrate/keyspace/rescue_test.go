@@ -117,6 +117,29 @@ func TestBring(t *testing.T) {
 	h.checkNoneReserved(t)
 }
 
+// TestBringReleasesQuarantinedKeys checks that a rescue restores quarantined keys on either group, unless their names are taken.
+func TestBringReleasesQuarantinedKeys(t *testing.T) {
+	t.Parallel()
+	h := newTwoGroups(t)
+	for group, slot := range map[int]int{1: 1, 2: 600} {
+		h.stores[group].do(t, 3, []string{"SET", keyOf(slot, 1), "new"})
+		for n := range 2 {
+			h.stores[1].do(t, 3, []string{"SET", fence.QuarantineKey(7, []byte(keyOf(slot, n))), "old"})
+		}
+	}
+	if done, err := Bring(t.Context(), h.rescue()); err != nil || done.Home != 2 || done.Taken.Keys != 2 {
+		t.Errorf("got %+v, %v", done, err)
+	}
+	for group, slot := range map[int]int{1: 1, 2: 600} {
+		if got := h.stores[group].do(t, 3, []string{"GET", keyOf(slot, 0)}) + h.stores[group].do(t, 3, []string{"GET", keyOf(slot, 1)}); got != "oldnew" {
+			t.Errorf("group %d has %q", group, got)
+		}
+		if h.stores[1].do(t, 3, []string{"EXISTS", fence.QuarantineKey(7, []byte(keyOf(slot, 1)))}) != "1" {
+			t.Errorf("the skipped key of group %d has left the quarantine", group)
+		}
+	}
+}
+
 // TestBringIsInterrupted stops a rescue at every step. The next run must finish it without resurrecting keys that clients deleted
 // on the owner in between.
 func TestBringIsInterrupted(t *testing.T) {

@@ -1,6 +1,20 @@
 package mover
 
-import "context"
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// Superseded is the error with which Config.Claim permits all writes except some, whose keys it has removed from the source. It holds
+// their RESP-encoded names. The Mover skips these writes, but fails if one belongs to a large key.
+type Superseded map[string]bool
+
+func (s Superseded) Error() string { return fmt.Sprintf("%d keys already exist on the target", len(s)) }
+
+// Has reports whether the write of a key was refused.
+func (s Superseded) Has(name []byte) bool { return s[string(name)] }
 
 // claim passes values through Config.Claim, and drops the deletions that it does not permit.
 func (m *Mover) claim(ctx context.Context, v *values) error {
@@ -17,6 +31,9 @@ func (m *Mover) claim(ctx context.Context, v *values) error {
 		}
 	}
 	copies, err := m.cfg.Claim(ctx, v.db, writes, deletions)
+	if superseded, ok := errors.AsType[Superseded](err); ok {
+		kept, err = slices.DeleteFunc(kept, func(it item) bool { return superseded.Has(it.name) }), nil
+	}
 	for _, name := range copies {
 		kept = append(kept, item{name: name})
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"codis/admin/node/internal/nodetest"
+	"codis/migrate/fence"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
@@ -23,6 +24,8 @@ func TestToolsFollowRules(t *testing.T) {
 		one.Do(t, "SET", fmt.Sprint("key:stranded", i), "v")
 	}
 	run("CODIS.FSCK REPAIR RESCUE")
+	two.Do(t, "SET", fence.QuarantineKey(1, []byte("key:1")), "outdated")
+	nodetest.WantText(t, nodetest.Flat(run("CODIS.FSCK")), "1 keys that a rule job quarantined")
 	two.Do(t, "SET", resptest.Keys(1, "orphan", func(slot int) bool { return slot < 500 })[0], "v")
 	run("CODIS.FSCK REPAIR ORPHANS")
 	if found := run("CODIS.FSCK"); len(found.Array) > 0 {
