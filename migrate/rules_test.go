@@ -179,6 +179,7 @@ func TestStaleKeysStayUnreachable(t *testing.T) {
 			for _, key := range keys {
 				c.at(2, "SET", key, "old")
 			}
+			c.at(2, "SET", keys[1], "1")
 			c.at(2, "SAVE")
 			leader := c.lead()
 			c.waitDone(c.store.Must(tc.away))
@@ -201,6 +202,9 @@ func TestStaleKeysStayUnreachable(t *testing.T) {
 					return resp.ParseInfo(c.at(2, "INFO", "server")).Int("uptime_in_seconds") >= 3
 				})
 				c.at(2, "SET", stranded, "live")
+				c.at(2, "GET", keys[1]) // as would a read of any key with the same small integer
+				counter := resptest.Keys(1, "q:counter", func(slot int) bool { return slot >= 300 && slot < 600 })[0]
+				want[counter] = c.at(3, "INCR", counter) // group 3 has loaded no snapshot
 				c.store.Must(topology.GroupRollback{Group: 2, Evidence: "older data"})
 				dryRun("21 matching keys are orphaned") // the recovery may have read all keys to compare two servers
 				c.store.Must(topology.GroupRollback{Group: 2})

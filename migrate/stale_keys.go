@@ -82,24 +82,34 @@ func (k staleKeys) split(ctx context.Context, c *pipeline.Conn, group int, db pi
 	if !k.scripted || len(suspects) == 0 || k.state.Groups[group].Rollback != nil {
 		return suspects, stranded, nil
 	}
-	// An orphan that was accessed since the server loaded its files is in use by a script.
-	info, err := c.Info(ctx, "server")
+	// An orphan that was accessed since the server started is in use by a script.
+	fields, err := c.Info(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	loaded := resp.Info(info).Int("uptime_in_seconds") - 1 // both times are rounded to seconds
+	info := resp.Info(fields)
+	started := info.Int("uptime_in_seconds") - 1 // both times are rounded to seconds
+	restored := info["rdb_last_load_keys_loaded"] != "0" && info.Int("total_net_repl_input_bytes") == 0
 	for _, name := range suspects {
 		c.Add("OBJECT", "IDLETIME", string(pipeline.Text(name)))
+		c.Add("OBJECT", "REFCOUNT", string(pipeline.Text(name)))
 	}
 	replies, err := c.Do(ctx)
-	for i, reply := range replies {
-		if idle, known := resp.Int(reply); known && idle < loaded { // unknown under an LFU policy
-			stranded = append(stranded, suspects[i])
+	if err != nil {
+		return nil, nil, err
+	}
+	for i, name := range suspects {
+		idle, known := resp.Int(replies[2*i]) // unknown under an LFU policy
+		if users, _ := resp.Int(replies[2*i+1]); users != 1 {
+			known = false // keys with the same small integer share one idle time
+		}
+		if known && idle >= started || !known && restored {
+			stale = append(stale, name)
 		} else {
-			stale = append(stale, suspects[i])
+			stranded = append(stranded, name)
 		}
 	}
-	return stale, stranded, err
+	return stale, stranded, nil
 }
 
 // quarantineStale quarantines the stale keys that a rule job's batch would make reachable. Such keys appear only with a new master

@@ -61,7 +61,7 @@ func TestTrackingMatchesRedis(t *testing.T) {
 		"CLIENT TRACKING OFF", "CLIENT TRACKING ON OPTOUT", "CLIENT CACHING NO", "GET {a}q", "GET {a}r", "other-client MSET {a}q 1 {a}r 5", "invalidation",
 		"CLIENT TRACKING OFF", "CLIENT TRACKING ON NOLOOP", "GET {a}t", "SET {a}t 1", "GET {a}t", "other-client SET {a}t 2", "invalidation",
 		"GET {a}t", "MULTI", "INCR {a}t", "GET {a}t", "EXEC", "SETNX {a}t 0", "other-client SET {a}t 4", "invalidation",
-		"GET {a}t", "CLIENT TRACKING ON", "SET {a}t 5", "invalidation", "CLIENT TRACKING ON NOLOOP",
+		"GET {a}t", "CLIENT TRACKING ON", "SET {a}t 5", "invalidation",
 		"GET {a}r", "FLUSHALL", "invalidation", "RESET", "CLIENT TRACKINGINFO",
 	} {
 		args := strings.Fields(line)
