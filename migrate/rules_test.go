@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"codis/migrate/fence"
 	"codis/raftstore/topology"
@@ -205,8 +206,11 @@ func TestStaleKeysStayUnreachable(t *testing.T) {
 				c.at(2, "GET", keys[1]) // as would a read of any key with the same small integer
 				counter := resptest.Keys(1, "q:counter", func(slot int) bool { return slot >= 300 && slot < 600 })[0]
 				want[counter] = c.at(3, "INCR", counter) // group 3 has loaded no snapshot
-				c.store.Must(topology.GroupRollback{Group: 2, Evidence: "older data"})
-				dryRun("21 matching keys are orphaned") // the recovery may have read all keys to compare two servers
+				alert := topology.Command{At: time.Now().UnixMilli(), Body: topology.GroupRollback{Group: 2, Evidence: "older data"}}
+				if _, err := c.store.Propose(t.Context(), alert); err != nil {
+					t.Fatal(err)
+				}
+				dryRun("21 matching keys are orphaned") // an access before the alert may be the recovery's
 				c.store.Must(topology.GroupRollback{Group: 2})
 			}
 			dryRun("20 matching keys are orphaned")

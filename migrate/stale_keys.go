@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"time"
 
 	"codis/migrate/fence"
 	"codis/migrate/mover"
@@ -79,7 +80,7 @@ func (k staleKeys) split(ctx context.Context, c *pipeline.Conn, group int, db pi
 			stranded = append(stranded, name)
 		}
 	}
-	if !k.scripted || len(suspects) == 0 || k.state.Groups[group].Rollback != nil {
+	if !k.scripted || len(suspects) == 0 {
 		return suspects, stranded, nil
 	}
 	// An orphan that was accessed since the server started is in use by a script.
@@ -90,6 +91,9 @@ func (k staleKeys) split(ctx context.Context, c *pipeline.Conn, group int, db pi
 	info := resp.Info(fields)
 	started := info.Int("uptime_in_seconds") - 1 // both times are rounded to seconds
 	restored := info["rdb_last_load_keys_loaded"] != "0" && info.Int("total_net_repl_input_bytes") == 0
+	if r := k.state.Groups[group].Rollback; r != nil { // the recovery may have read all keys to compare two servers
+		started, restored = min(started, int64(time.Since(time.UnixMilli(r.At)).Seconds())-1), true
+	}
 	for _, name := range suspects {
 		c.Add("OBJECT", "IDLETIME", string(pipeline.Text(name)))
 		c.Add("OBJECT", "REFCOUNT", string(pipeline.Text(name)))
