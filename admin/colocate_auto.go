@@ -121,7 +121,7 @@ func (o *Ops) serveDemand(ctx context.Context, d affinity.Demand) error {
 	for {
 		s, idle := o.awaitState(ctx, func(s *topology.State) bool {
 			_, running := s.RuleJob()
-			return !running
+			return !running || inEffect(s, d)
 		})
 		if !idle || !o.cfg.Store.IsLeader() {
 			return errNotNow
@@ -137,6 +137,16 @@ func (o *Ops) serveDemand(ctx context.Context, d affinity.Demand) error {
 			return err
 		}
 	}
+}
+
+// inEffect reports whether a running job has already moved the keys of a demand, and only has to delete them on their source.
+func inEffect(s *topology.State, d affinity.Demand) bool {
+	j, adding := s.AutomaticJob()
+	if r, _ := s.Rule(j.Rule); !adding || len(r.Except) > 0 || j.State != topology.JobRunning {
+		return false
+	}
+	step, err := affinity.Plan(s, s.Placement(), d)
+	return step == nil && err == nil
 }
 
 // addAutomatic starts the job for a step, unless that exceeds a limit.
@@ -165,7 +175,7 @@ func (o *Ops) addAutomatic(ctx context.Context, s *topology.State, step affinity
 	if mover, ok := o.cfg.Mover.(interface{ Yield() func() }); ok {
 		defer mover.Yield()()
 	}
-	add := topology.RuleAdd{Rule: step.Rule, Replace: true}
+	add := topology.RuleAdd{Rule: step.Rule, Replace: true, Options: topology.JobOptions{Consent: true}}
 	ready, ok := o.awaitState(ctx, func(next *topology.State) bool {
 		_, err := simulate(next, add)
 		return next.Unassigned() > 0 || !errors.Is(err, &topology.Error{Code: topology.CodeBusy})

@@ -39,7 +39,7 @@ func newStaleKeys(s *topology.State, j topology.Job) staleKeys {
 	case len(s.Stamps.Groups) > 0: // a master has restarted or been replaced
 		before := placementBefore(s, rule.Name)
 		k.suspect = func(db int, key []byte) bool { return s.Stamps.Slots[before.Slot(db, key)] != 0 } // the key may have migrated
-		k.scripted = slices.ContainsFunc(s.Affinities, func(a topology.Affinity) bool { return strandsKeys(a, rule) })
+		k.scripted = rule.Auto != nil && rule.Auto.Undeclared || slices.ContainsFunc(s.Affinities, func(a topology.Affinity) bool { return strandsKeys(a, rule) })
 	}
 	return k
 }

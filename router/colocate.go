@@ -19,6 +19,7 @@ const (
 	// refusalLifetime is how long a loop repeats a refusal instead of asking the leader again.
 	refusalLifetime = int64(time.Second)
 	maxRefusals     = 256
+	maxOthers       = 2
 	// slowDeadlines is the age of a call, in multiples of hold-deadline, at which requests fail without waiting for it. They would
 	// otherwise keep stalling the other requests on their connections.
 	slowDeadlines = 5
@@ -42,6 +43,8 @@ type colocator struct {
 	call     *ruleCall
 	detected []*ruleCall
 	refusals map[string]ruleRefusal // by demandKind
+	// others holds, by demandKind, some different keys of the requests that have met a call in flight. They count as repetitions.
+	others map[string][]string
 }
 
 // ruleCall is a demand, and the sessions that wait for its outcome.
@@ -100,9 +103,20 @@ func (c *colocator) request(next *ruleCall) (reason error) {
 	if r := c.refusals[kind]; l.now < r.until && r.layout == l.table.Placement {
 		return r.reason
 	}
-	if reason := l.r.affinities.Check(&next.demand, l.table.Epoch, l.table.Placement); reason != nil || c.call != nil {
+	keys, others := fmt.Sprint(next.demand.Keys), c.others[kind]
+	if next.demand.Waiting = len(others); slices.Contains(others, keys) {
+		next.demand.Waiting--
+	}
+	if reason := l.r.affinities.Check(&next.demand, l.table.Epoch, l.table.Placement); reason != nil {
 		return reason
 	}
+	if c.call != nil {
+		if len(others) < maxOthers && len(c.others) < maxRefusals && !slices.Contains(others, keys) && !slices.Equal(next.demand.Keys, c.call.demand.Keys) {
+			c.others[kind] = append(others, keys)
+		}
+		return nil
+	}
+	c.others = map[string][]string{}
 	c.call, next.began, next.waiting = next, l.now, map[*session]func(){}
 	l.r.spawn(func(ctx context.Context) {
 		err := l.r.cfg.Colocate(ctx, next.demand)

@@ -63,7 +63,8 @@ type JobOptions struct {
 	// migrate-bytes-per-second apply.
 	KeysPerSecond  int64 `json:"keys_per_second,omitempty"`
 	BytesPerSecond int64 `json:"bytes_per_second,omitempty"`
-	// Consent allows the job to delete keys of its slots that already exist on the target, where clients cannot reach them.
+	// Consent allows the job to delete keys of its slots that already exist on the target, where clients cannot reach them. It allows
+	// a rule job to quarantine the unreachable one of two keys with the same name.
 	Consent bool `json:"consent,omitempty"`
 	// Separate allows the job to separate keys that are used together.
 	Separate bool `json:"separate,omitempty"`

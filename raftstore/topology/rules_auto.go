@@ -21,6 +21,8 @@ type Automatic struct {
 	Client  string `json:"client"`
 	// Requests is the number of requests that have added or widened the rule.
 	Requests int `json:"requests"`
+	// Undeclared is set if that request was a script with undeclared keys, which it may have stranded in other groups.
+	Undeclared bool `json:"undeclared,omitempty"`
 	// Family holds the prefixes that would cover similar requests too. The empty prefix stands for the whole database.
 	Family []string `json:"family,omitempty"`
 }

@@ -16,6 +16,10 @@ type Demand struct {
 	Open bool `json:"open,omitempty"`
 	// Script is set for a script, which is likely to use undeclared keys of the same family.
 	Script bool `json:"script,omitempty"`
+	// Undeclared is set if it is known to.
+	Undeclared bool `json:"undeclared,omitempty"`
+	// Waiting counts other requests of the family that have no rule yet.
+	Waiting int `json:"waiting,omitempty"`
 	Origin
 }
 
@@ -52,7 +56,7 @@ func (r Reach) clip(prefixes []topology.KeyPrefix) (within []topology.KeyPrefix)
 
 // NewDemand returns the demand for a use. It does not retain the key names.
 func NewDemand(u Use, origin Origin) Demand {
-	d := Demand{Origin: origin, Family: Record(nil).With(u)[0].Keys, Open: u.Kind == topology.AffinityScript}
+	d := Demand{Origin: origin, Family: Record(nil).With(u)[0].Keys, Open: u.Kind == topology.AffinityScript, Undeclared: u.Kind == topology.AffinityScript}
 	for _, key := range u.Keys {
 		tag := topology.HashTag(key.Name)
 		p := topology.KeyPrefix{DB: key.DB, Prefix: printable(tag)}

@@ -30,7 +30,7 @@ type Step struct {
 }
 
 // Plan returns the next step toward one slot for a demand's keys, or nil if they have one. The error explains why there can be no
-// automatic rule. No rule job may be running.
+// automatic rule. No rule may be partly in effect.
 //
 // An automatic rule applies to one database. It never replaces an operator's rule, or one beyond the user's reach, but shares its slot.
 func Plan(s *topology.State, p *topology.Placement, d Demand) (*Step, error) {
@@ -76,7 +76,7 @@ func Plan(s *topology.State, p *topology.Placement, d Demand) (*Step, error) {
 // prefixes returns what the rules should cover: the request's own keys at first, and their family once such requests repeat.
 func (d Demand) prefixes(s *topology.State) ([]topology.KeyPrefix, error) {
 	family, earlier := d.widen(s)
-	narrow := !d.Open && earlier < narrowRequests && (!d.Script || hasDatabase(family))
+	narrow := !d.Open && earlier+d.Waiting < narrowRequests && (!d.Script || hasDatabase(family))
 	if family = d.Reach.clip(family); !narrow && coversAll(family, d.Keys) {
 		return family, nil
 	}
@@ -124,7 +124,7 @@ func (d Demand) mayReplace(r topology.Rule) bool {
 // merge returns one rule for prefixes of one database and for the rules that they overlap.
 func (d Demand) merge(s *topology.State, keys []topology.KeyPrefix) (rule topology.Rule, replaced []topology.Rule, _ error) {
 	db, all := keys[0].DB, slices.Clone(keys)
-	auto := &topology.Automatic{Command: d.Command, Client: d.Client, Requests: 1}
+	auto := &topology.Automatic{Command: d.Command, Client: d.Client, Requests: 1, Undeclared: d.Undeclared}
 	family := slices.DeleteFunc(slices.Clone(d.Family), func(p topology.KeyPrefix) bool { return p.DB != db })
 	for _, old := range s.Rules {
 		switch {

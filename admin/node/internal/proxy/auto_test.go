@@ -111,13 +111,19 @@ func TestAutomaticRulesStartNarrow(t *testing.T) {
 		a.want(fmt.Sprintf("MULTI; RENAME user:%d user:%d; INCR user:count; EXEC", i, i+1000), fmt.Sprint(i-99))
 	}
 	a.wantRules("user:")
-	if jobs := len(a.state().Jobs); jobs != 3 {
-		t.Errorf("converged in %d jobs, want 3", jobs)
+	var clients sync.WaitGroup
+	for i := range 20 {
+		clients.Go(func() { a.want(fmt.Sprintf("MSETNX cart:%d 1 cart:%d 1", i, i+100), "1") })
+	}
+	clients.Wait()
+	if jobs := len(a.state().Jobs); jobs > 6 {
+		t.Errorf("two families took %d jobs", jobs)
 	}
 	a.want("RPUSH in x; BLMOVE in out LEFT LEFT 0", "x")
 	a.want("RPUSH ids 1 2; MSET weight_1 9 weight_2 8; SORT ids BY weight_* LIMIT 0 1", "2")
 	a.want("SET user:moved 7; MOVE user:moved 1; SELECT 1; GET user:moved", "7")
 	a.want("SELECT 2; SET a 1; SET b 1; MULTI; DBSIZE; EXEC", "2")
+	a.await("the last job", func(s *topology.State) bool { _, running := s.RuleJob(); return !running })
 	if left := a.do("CODIS.COLOCATE SUGGEST") + a.do("CODIS.FSCK"); strings.Trim(left, "[]") != "" {
 		t.Errorf("left to an operator: %s", left)
 	}
