@@ -22,7 +22,7 @@ This page is generated from the proxy's command table. Other commands, such as t
 | level | meaning |
 |---|---|
 | supported | Works without a hash tag. |
-| same slot only | With several groups, all keys must be in one slot, or the command returns CROSSSLOT. Use a hash tag, such as {user1}, or a [co-location rule](colocation.md). |
+| same slot only | With several groups, all keys must be in one slot. Unless they share a hash tag, such as {user1}, they get a [co-location rule](colocation.md), or CROSSSLOT past its limits. |
 | refused | Returns an error and leaves the connection open. Run administration commands directly on a server. |
 
 The optional [cluster-mode port](clients.md#high-availability) also answers the CLUSTER commands that libraries use for discovery.
