@@ -2,7 +2,7 @@
 VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null)
 STATICCHECK := go run honnef.co/go/tools/cmd/staticcheck@v0.8.2
 TOOLS       := ./testdata/lab ./testdata/lab/launch ./testdata/lab/ledger ./testdata/lab/ports ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/driver ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire \
-	./testdata/sim ./testdata/sim/model ./testdata/sim/network
+	./testdata/metricstest ./testdata/sim ./testdata/sim/model ./testdata/sim/network
 PACKAGES    := ./... $(TOOLS)
 # The cluster suites with the slowest first, the ones among them whose deadlines need an idle machine, and the other packages
 # except the simulator.
@@ -11,9 +11,9 @@ SUITES      := $(SLOW_SUITES) $(filter-out $(SLOW_SUITES),$(patsubst %/,./%,$(wi
 EXCLUSIVE   := ./admin/node/internal/chaos ./admin/node/internal/load
 PARTS        = $(shell go list ./... | grep -v /admin/node/internal/) $(filter-out ./testdata/sim,$(TOOLS))
 # The packages of test-quick. They are fast, and need no program but a redis-server.
-QUICK       := . ./internal/... ./admin $(addprefix ./admin/,cli docs fleet fleet/plan inspect internal/... node traffic web) \
+QUICK       := . ./admin $(addprefix ./admin/,cli docs fleet fleet/plan inspect internal/... node traffic web) \
 	$(addprefix ./migrate/,fence internal/... keyindex pipeline position rdb redis stream tasks writefence) \
-	$(addprefix ./raftstore/,lease peer topology) $(addprefix ./router/,affinity door internal/... memory poll secure secured)
+	$(addprefix ./raftstore/,lease peer topology) $(addprefix ./router/,affinity door internal/... memory poll secure secured usertext)
 QUICK_CLUSTER_TESTS := ^Test(ReadinessAndMetrics|ClusterSurvivesLeaderStop|APIEvents|TLSToServers)$$
 FUZZTIME    ?= 20s
 SCALE       ?= 2000000,20000000,mixed:2000000

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"codis/admin/internal/operation"
-	"codis/internal/usertext"
 	"codis/migrate"
 	"codis/migrate/keyspace"
 	"codis/raftstore/topology"
+	"codis/router/usertext"
 )
 
 // Rule is a co-location rule and the size of its keys.

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"codis/admin/internal/warning"
-	"codis/internal/period"
 	"codis/migrate/keyspace"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 

@@ -8,8 +8,8 @@ import (
 	"codis/admin/fleet/supervisor"
 	"codis/admin/internal/headroom"
 	"codis/admin/internal/warning"
-	"codis/internal/period"
 	"codis/migrate/probe"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"strings"
 
-	"codis/internal/usertext"
 	"codis/raftstore/topology"
 	"codis/router/acl"
+	"codis/router/usertext"
 )
 
 // redactor hides the key names that a caller may not read. Every result and error of an operation passes through it, so handlers

@@ -5,8 +5,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"codis/internal/metricstest"
 	"codis/router/resp/resptest"
+	"codis/testdata/metricstest"
 )
 
 func TestCollector(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"codis/internal/period"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 

@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"codis/internal/period"
 	"codis/raftstore/lease"
 	"codis/raftstore/peer"
+	"codis/raftstore/period"
 )
 
 // renewer keeps this node's lease alive and sends the router's acknowledgements to the leader.

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"codis/internal/usertext"
 	"codis/router/acl"
 	"codis/router/command"
 	"codis/router/internal/routing"
@@ -17,6 +16,7 @@ import (
 	"codis/router/internal/users"
 	"codis/router/password"
 	"codis/router/resp"
+	"codis/router/usertext"
 )
 
 const (

@@ -39,7 +39,7 @@ func TestLayering(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	shared := []string{"codis/raftstore/topology", "codis/migrate/fence", "codis/migrate/position"}
+	shared := []string{"codis/raftstore/topology", "codis/raftstore/period", "codis/migrate/fence", "codis/migrate/position"}
 	for path := range strings.FieldsSeq(string(out)) {
 		within := func(dir string) bool { return strings.HasPrefix(path+"/", dir+"/") }
 		if slices.ContainsFunc([]string{"codis/admin", "codis/raftstore", "codis/migrate"}, within) && !slices.ContainsFunc(shared, within) {

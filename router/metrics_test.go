@@ -12,10 +12,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	dto "github.com/prometheus/client_model/go"
 
-	"codis/internal/metricstest"
 	"codis/router/internal/stats"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
+	"codis/testdata/metricstest"
 )
 
 // gatherMetrics returns a registry's metrics by name and label values. It retries scrapes that time out.

@@ -26,8 +26,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"codis/internal/period"
 	"codis/migrate/fence"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/acl"
 	"codis/router/affinity"

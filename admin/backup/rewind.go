@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"codis/admin"
-	"codis/internal/usertext"
 	"codis/migrate/pipeline"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 	"codis/router/bytesize"
 	"codis/router/resp"
+	"codis/router/usertext"
 )
 
 // Mode selects the keys that a rewind may change.

@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"codis/admin"
-	"codis/internal/usertext"
+	"codis/router/usertext"
 )
 
 // CommandLine returns the shell command that is equivalent to an admin command.

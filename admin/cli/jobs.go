@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"codis/admin"
-	"codis/internal/usertext"
 	"codis/raftstore/topology"
+	"codis/router/usertext"
 )
 
 // finished reports whether a job has ended. It does not rely on the state name, because a newer version may add states.

@@ -15,9 +15,9 @@ import (
 	"unicode/utf16"
 
 	"codis/admin"
-	"codis/internal/usertext"
 	"codis/raftstore/topology"
 	"codis/router/bytesize"
+	"codis/router/usertext"
 )
 
 // errReply returns the error for a reply in an unrecognized format.

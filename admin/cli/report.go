@@ -9,9 +9,9 @@ import (
 
 	ucli "github.com/urfave/cli/v2"
 
-	"codis/internal/usertext"
 	"codis/migrate/redis"
 	"codis/router/resp"
+	"codis/router/usertext"
 )
 
 // Exit codes of the commands.

@@ -18,9 +18,9 @@ import (
 
 	"codis/admin"
 	"codis/admin/textfile"
-	"codis/internal/usertext"
 	"codis/router/resp"
 	"codis/router/secure"
+	"codis/router/usertext"
 )
 
 // session holds the output settings and the lazily opened connection of one command invocation.

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"codis/internal/usertext"
+	"codis/router/usertext"
 )
 
 const (

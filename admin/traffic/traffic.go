@@ -15,7 +15,7 @@ import (
 
 	urfave "github.com/urfave/cli/v2"
 
-	"codis/internal/usertext"
+	"codis/router/usertext"
 )
 
 var (

@@ -6,12 +6,12 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"codis/internal/metricstest"
 	"codis/migrate/fence"
 	"codis/migrate/probe"
 	"codis/migrate/probe/probetest"
 	"codis/raftstore/topology"
 	"codis/router/resp/resptest"
+	"codis/testdata/metricstest"
 )
 
 // gathered returns a registry's samples, keyed by metric name and label values.

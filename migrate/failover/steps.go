@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"time"
 
-	"codis/internal/period"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 

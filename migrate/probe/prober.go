@@ -13,8 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"codis/internal/period"
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 	"codis/router/resp"
 )
 

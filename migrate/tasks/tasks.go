@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"codis/internal/period"
+	"codis/raftstore/period"
 )
 
 // ErrStale is returned by a task that a state change has made obsolete. It does not count as a failure, and the decide function

@@ -3,8 +3,8 @@ package acl
 import (
 	"slices"
 
-	"codis/internal/usertext"
 	"codis/router/command"
+	"codis/router/usertext"
 )
 
 // MayReadAll reports whether the user may read every key. It is true for a nil user, which represents a node password.

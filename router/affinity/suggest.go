@@ -7,8 +7,8 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"codis/internal/usertext"
 	"codis/raftstore/topology"
+	"codis/router/usertext"
 )
 
 // Suggestion is a change that lets some of the recorded traffic work on several groups.

@@ -13,7 +13,7 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"golang.org/x/sys/unix"
 
-	"codis/internal/period"
+	"codis/raftstore/period"
 )
 
 // configured is GOMEMLIMIT, read before Govern changes the runtime's limit.

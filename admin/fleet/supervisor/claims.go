@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"codis/internal/period"
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )

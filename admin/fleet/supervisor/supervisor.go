@@ -18,9 +18,9 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"golang.org/x/sys/unix"
 
-	"codis/internal/period"
 	"codis/migrate/position"
 	"codis/migrate/probe"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/secure"
 )

@@ -23,7 +23,7 @@ import (
 	"time"
 
 	"codis/admin/fleet/supervisor"
-	"codis/internal/period"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 
