@@ -29,8 +29,8 @@ func nodeOperations() []Operation {
 		Examples: []string{"codis node transfer n2"},
 	}, {
 		Name: "CODIS.NODE", Sub: "TOKEN", HTTP: "makeToken POST /tokens", Admin: true, Do: operation.Change((*Ops).nodeToken),
-		Help: "Create a single-use join token",
-		About: "Start the new node with --join and --token before the token expires. It receives the cluster secret and stores\n" +
+		Help: "Create a join token",
+		About: "Start one new node with --join and --token before the token expires. It receives the cluster secret and stores\n" +
 			"it in its data directory. Only a hash of the token is stored, so it cannot be shown again.",
 		Examples: []string{"codis node token", "codis node token --valid 15m > token", "codis start --addr 10.0.0.2:19000 --join 10.0.0.1:19000 --token-file token"},
 	}}
@@ -222,15 +222,16 @@ const (
 )
 
 type nodeToken struct {
-	Valid string `syntax:"[VALID time]" json:"valid" doc:"Expire the token after this duration, such as 15m; default 1h, maximum 168h"`
+	Valid    string `syntax:"[VALID time]" json:"valid" doc:"Expire the token after this duration, such as 15m; default 1h, maximum 168h"`
+	Reusable bool   `syntax:"[REUSABLE]" json:"reusable" doc:"Create a token for codis join, which admits any number of nodes and also gives them the client and admin passwords"`
 }
 
 func (r nodeToken) Validate() error {
 	if r.Valid == "" {
 		return nil
 	}
-	if d, err := time.ParseDuration(r.Valid); err != nil || d < time.Second || d > maxTokenTime {
-		return operation.BadArg("%s is not a duration from 1s to 168h, such as 15m", operation.Quote(r.Valid))
+	if d, err := time.ParseDuration(topology.NormalDuration(r.Valid)); err != nil || d < time.Second || d > maxTokenTime {
+		return operation.BadArg("%s is not a duration from 1s to 7d, such as 15m or 12h", operation.Quote(r.Valid))
 	}
 	return nil
 }
@@ -240,6 +241,7 @@ type Token struct {
 	operation.Named
 	Token string `json:"token" doc:"Value for the new node's --token"`
 	Until int64  `json:"until" doc:"Unix milliseconds"`
+	Join  string `json:"join,omitempty" resp:"-" doc:"Argument of codis join, for a reusable token: the token, an @ and the address of a node"`
 }
 
 func (o *Ops) nodeToken(ctx context.Context, who Caller, r nodeToken) (Token, error) {
@@ -247,7 +249,7 @@ func (o *Ops) nodeToken(ctx context.Context, who Caller, r nodeToken) (Token, er
 		return Token{}, operation.BadArg("this single-machine cluster has no secret, so a new node needs only --join")
 	}
 	valid := tokenTime
-	if d, err := time.ParseDuration(r.Valid); err == nil { // fails only if Valid is empty; Validate has checked it
+	if d, err := time.ParseDuration(topology.NormalDuration(r.Valid)); err == nil { // fails only if Valid is empty; Validate has checked it
 		valid = d
 	}
 	made := Token{Token: topology.NewToken(rand.Text()), Until: time.Now().Add(valid).UnixMilli()}
@@ -255,8 +257,11 @@ func (o *Ops) nodeToken(ctx context.Context, who Caller, r nodeToken) (Token, er
 	if err != nil {
 		return Token{}, err
 	}
-	if err := o.propose(ctx, who, topology.TokenAdd{Name: name, Key: key, Until: made.Until}); err != nil {
+	if err := o.propose(ctx, who, topology.TokenAdd{Name: name, Key: key, Until: made.Until, Reusable: r.Reusable}); err != nil {
 		return Token{}, err
+	}
+	if r.Reusable {
+		made.Join = made.Token + "@" + o.cfg.Store.State().Nodes[o.cfg.Store.Status().ID].Addr
 	}
 	return made, nil
 }

@@ -208,6 +208,11 @@ func (o *Ops) serverConfigSet(ctx context.Context, who Caller, r serverSetting) 
 		return Notes{}, fleet.ErrUnmanaged
 	}
 	setting := topology.SettingSet{Name: strings.ToLower(r.Name), Value: strings.ToLower(r.Value)}
+	for _, d := range topology.ServerSettings() {
+		if d.Name == setting.Name {
+			setting.Value = d.Normal(setting.Value)
+		}
+	}
 	notes, err := o.cfg.Fleet.SetConfig(ctx, fleet.ConfigChange{SettingSet: setting, Force: r.Force, Who: who.Name})
 	return Notes{Notes: notes}, err
 }

@@ -144,6 +144,10 @@ func (a *Assignments) UnmarshalJSON(text []byte) error {
 // configSet changes cluster settings atomically. It rejects a change that would lock the nodes out of servers that they can
 // currently use.
 func (o *Ops) configSet(ctx context.Context, who Caller, r configSet) (Notes, error) {
+	for i, one := range r.Settings {
+		d, _ := topology.FindSetting(one.Name)
+		r.Settings[i].Value = d.Normal(one.Value)
+	}
 	if err := topology.CheckSettings(r.Settings); err != nil {
 		return Notes{}, err
 	}

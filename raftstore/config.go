@@ -49,7 +49,9 @@ type Config struct {
 	ClientTLS secure.Client
 	// ClientPassword is the AUTH password for the Join addresses. It is sent only to nodes that require one.
 	ClientPassword string
-	Logger         *slog.Logger
+	// Passwords, if set, returns the node's current client and admin passwords for an Invitation. It must not block.
+	Passwords func() (client, admin string)
+	Logger    *slog.Logger
 	// Report, if set, returns an opaque health report of at most MaxReport bytes to send with each lease renewal. It is called from
 	// one goroutine and must not block.
 	Report func() []byte

@@ -66,6 +66,21 @@ func PlanReset(dir string) (*Reset, error) {
 	return r, nil
 }
 
+// HasNode reports whether a directory may belong to a node, including one that is running, damaged or reset. It is false after a refused join.
+func HasNode(dir string) bool {
+	r := &Reset{dir: dir}
+	if !slices.ContainsFunc(raftState, r.has) && !r.has(formerFile) {
+		return false
+	}
+	unlock, err := lockState(dir)
+	if err != nil {
+		return true
+	}
+	unlock()
+	id, state := readRemains(dir)
+	return id != nil || state.Epoch > 0 || r.has(formerFile) || checkPages(filepath.Join(dir, nodeFile), resetLockTimeout) != nil
+}
+
 // learn updates f from a directory's identity and state. A node that has not rejoined since its last reset has an empty state, so
 // its recorded peers are kept.
 func (f *formerNode) learn(id *identity, state *topology.State) {

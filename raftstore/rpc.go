@@ -56,13 +56,14 @@ type peerStatus struct {
 // A node that has only a token can send:
 //
 //	REDEEM token incarnation     -> the cluster secret
+//	INVITATION token incarnation -> Invitation
 func (s *Store) startRPC() {
 	s.serveRPC(s.peers.port.RPC(), handlers{
 		"status": s.serveStatus, "join": s.leadership.serveJoin, "announce": s.discovery.serveAnnounce, "propose": s.proposer.servePropose, "admin": s.proposer.serveAdmin,
 		"renew": s.leadership.serveLease("RENEW"), "ack": s.leadership.serveLease("ACK"), "giveback": s.leadership.serveLease("GIVEBACK"), "presence": s.presence.servePresence,
 		"ask": s.serveAsk, "roster": s.joiner.serveRoster, "takeover": s.local.serveTakeover,
 	})
-	s.serveRPC(s.peers.port.Newcomers(), handlers{"redeem": s.serveRedeem})
+	s.serveRPC(s.peers.port.Newcomers(), handlers{"redeem": s.serveRedeem, "invitation": s.serveInvitation})
 }
 
 type handlers map[string]func(context.Context, redcon.Conn, [][]byte) (any, error)

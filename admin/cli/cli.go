@@ -34,7 +34,7 @@ func Commands() []*ucli.Command {
 		c.Category = "operations"
 		listSubcommands(c)
 	}
-	return slices.Concat(root.Subcommands, backupCommands(), []*ucli.Command{completionCommand(), completeCommand()})
+	return slices.Concat(setupCommands(), root.Subcommands, backupCommands(), []*ucli.Command{completionCommand(), completeCommand()})
 }
 
 // familyAt returns the command at a path, and creates it if necessary.
@@ -254,7 +254,7 @@ func (v *verb) flags() (list []ucli.Flag) {
 	if v.watchable() {
 		list = append(list,
 			&ucli.BoolFlag{Name: "watch", Usage: "Refresh continuously; without a terminal, print only when the output changes"},
-			&ucli.DurationFlag{Name: "interval", Value: time.Second, Usage: "Refresh interval for --watch"})
+			durationFlag("interval", time.Second, "Refresh interval for --watch"))
 	}
 	return list
 }

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -26,19 +27,38 @@ const (
 func commonFlags(timeout time.Duration) []ucli.Flag {
 	return []ucli.Flag{
 		&ucli.StringFlag{Name: "addr", EnvVars: []string{"CODIS_ADDR"}, Value: defaultAddr,
-			Usage: "Connect to the first reachable node of this comma-separated `LIST`. If unset, use addr from the file $CODIS_CONFIG, or else try the default and then " + systemConfig},
+			Usage: "Connect to the first reachable node of this comma-separated `LIST` of host:port or redis:// URLs. If unset, use addr from the file $CODIS_CONFIG, or else try the default and then " + systemConfig},
 		&ucli.StringFlag{Name: "user", EnvVars: []string{"CODIS_USER"},
 			Usage: "Authenticate as `USER`; use admin for changes if an admin password is set"},
 		&ucli.StringFlag{Name: "password", EnvVars: []string{"CODIS_PASSWORD"},
-			Usage: "Authenticate with `PASSWORD`; prefer the environment variable, since flags appear in the process list"},
+			Usage: "Authenticate with `PASSWORD`; prefer the environment variable, since flags appear in the process list. The local node's config file supplies the default"},
 		&ucli.BoolFlag{Name: "tls", EnvVars: []string{"CODIS_TLS"}, Usage: "Connect with TLS; the TLS flags work as in redis-cli"},
 		&ucli.StringFlag{Name: "cacert", EnvVars: []string{"CODIS_TLS_CA_CERT_FILE"}, Usage: "Verify nodes with the CA certificates in `FILE` instead of the system's"},
 		&ucli.StringFlag{Name: "cert", EnvVars: []string{"CODIS_TLS_CERT_FILE"}, Usage: "Client certificate `FILE`"},
 		&ucli.StringFlag{Name: "key", EnvVars: []string{"CODIS_TLS_KEY_FILE"}, Usage: "Private key `FILE` for --cert"},
 		&ucli.StringFlag{Name: "sni", Usage: "Expect `NAME` in the node's certificate instead of the host of --addr"},
-		&ucli.DurationFlag{Name: "timeout", Value: timeout, Usage: "Maximum time to wait for the reply"},
+		durationFlag("timeout", timeout, "Maximum time to wait for the reply"),
 		&ucli.BoolFlag{Name: "json", Usage: "Print JSON in the format of the HTTP API"},
 	}
+}
+
+// duration is the value of a durationFlag.
+type duration time.Duration
+
+func (d *duration) String() string { return time.Duration(*d).String() }
+
+func (d *duration) Set(text string) error {
+	value, err := time.ParseDuration(topology.NormalDuration(text))
+	if err != nil {
+		return errors.New("expected a duration, " + topology.DurationUnits)
+	}
+	*d = duration(value)
+	return nil
+}
+
+// durationFlag is like ucli.DurationFlag, but also accepts days.
+func durationFlag(name string, value time.Duration, usage string) ucli.Flag {
+	return &ucli.GenericFlag{Name: name, Value: (*duration)(&value), Usage: usage}
 }
 
 // ParseArgs sets the flags and returns the positional arguments, which may be interleaved with them. "-", negative numbers and

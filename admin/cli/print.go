@@ -69,7 +69,7 @@ func (s *session) print(result any, args []string) error {
 		}
 		return s.printLines(append([]string{"OK"}, a.Notes...)...)
 	case admin.Token:
-		return s.printLines(a.Token) // print only the token, so that it can be redirected to a file
+		return s.printLines(cmp.Or(a.Join, a.Token)) // print only the token, so that it can be redirected to a file
 	case admin.Moved:
 		return s.printMoved(a, s.c.String("by"))
 	case admin.RuleChanged:

@@ -22,7 +22,7 @@ func reloadCommand() *ucli.Command {
 			&ucli.StringFlag{Name: "reload-socket", EnvVars: []string{"CODIS_RELOAD_SOCKET"}, Usage: "The node's reload socket, as for codis start"},
 			&ucli.StringFlag{Name: config.FileFlag, Usage: "Read the socket's path from the node's config `FILE` [$CODIS_CONFIG]"},
 			&ucli.IntFlag{Name: "pid", DefaultText: "none", Usage: "Send SIGHUP to this process if nothing listens on the socket, as with a node of an earlier version"},
-			&ucli.DurationFlag{Name: "timeout", Value: time.Minute, Usage: "Fail if the node has not replied after this duration"},
+			durationFlag("timeout", time.Minute, "Fail if the node has not replied after this duration"),
 		},
 		Description: "Does the same as SIGHUP, but waits, and fails with the cause if the node rejects the new configuration.\n" +
 			"systemctl reload codis runs this command.\n\nExamples:\n  codis node reload --reload-socket /run/codis/reload.sock",

@@ -27,7 +27,7 @@ func serverCommands() []*ucli.Command {
 		}, (*session).awaitSettled),
 		serverCommand(&ucli.Command{
 			Name: "stop", Usage: "Shut down this machine's managed servers cleanly",
-			Flags: localFlags(&ucli.DurationFlag{Name: "timeout", Value: 5 * time.Minute, Usage: "Fail if a server is still running after this duration"}),
+			Flags: localFlags(durationFlag("timeout", 5*time.Minute, "Fail if a server is still running after this duration")),
 			Description: "Works whether or not the node is running. The servers stay down until codis server start or the node's next start.\n" +
 				"To avoid a failover, run codis node drain first.\n\nExamples:\n  codis server stop --dir /var/lib/codis",
 		}, (*session).stopServers),

@@ -19,7 +19,6 @@ import (
 	"codis/admin"
 	"codis/admin/textfile"
 	"codis/router/resp"
-	"codis/router/secure"
 	"codis/router/usertext"
 )
 
@@ -144,12 +143,6 @@ func (s *session) dialNode(ctx context.Context, addr string) (*resp.Client, erro
 		return nil, err
 	}
 	return client, nil
-}
-
-func (s *session) clientOptions(addr string) resp.ClientOptions {
-	return resp.ClientOptions{Addr: addr, User: s.c.String("user"), Password: s.c.String("password"), TLS: secure.Client{
-		On: s.c.Bool("tls"), Name: s.c.String("sni"), Files: secure.Files{CA: s.c.String("cacert"), Cert: s.c.String("cert"), Key: s.c.String("key")},
-	}}
 }
 
 // close closes the connection, if any.

@@ -235,7 +235,7 @@ func (c Config) validateExposure() error {
 	for _, b := range c.bound() {
 		if host, _, err := split(b.addr); err == nil && !loopback(host) {
 			return invalid(b.flag, b.addr, "a non-loopback address requires a cluster secret, or anyone who reaches the port could take over the cluster; "+
-				"set the same secret on all nodes with --secret-file, CODIS_SECRET or --secret, join with a --token from codis node token, or listen on 127.0.0.1")
+				"set the same secret on all nodes with --secret-file, CODIS_SECRET or --secret, use codis init and codis join, or listen on 127.0.0.1")
 		}
 	}
 	return nil
@@ -246,6 +246,9 @@ func (c Config) validateExposure() error {
 var errList = errors.New("expected one listen address, got a list; codis start reads CODIS_ADDR as its listen address, so unset it or pass the flag")
 
 func invalid(flag, value, why string) error {
+	if at := strings.LastIndexByte(value, '@'); at >= 0 && (strings.HasSuffix(flag, "addr") || flag == "join") { // a URL may have a password
+		value = "..." + value[at:]
+	}
 	return fmt.Errorf("%w: --%s %q: %s", ErrInvalid, flag, value, why)
 }
 
@@ -255,7 +258,7 @@ func split(addr string) (host string, port int, err error) {
 	if strings.Contains(addr, ",") {
 		return "", 0, errList
 	}
-	if err != nil {
+	if err != nil || strings.ContainsAny(host, "/@") {
 		return "", 0, errors.New("expected host:port")
 	}
 	port, err = strconv.Atoi(text)

@@ -57,18 +57,6 @@ func Load(s Sources) (Config, error) {
 	return c, nil
 }
 
-// LocalAddr returns the address at which local clients can reach the node configured by a file.
-func LocalAddr(path string) (string, error) {
-	c := DefaultConfig()
-	if err := c.loadFile(path, fields()); err != nil {
-		return "", err
-	}
-	if host, port, err := split(c.Addr); err == nil && wildcard(host) {
-		return fmt.Sprintf("127.0.0.1:%d", port), nil
-	}
-	return c.Addr, nil
-}
-
 func (c *Config) loadFile(path string, table []field) error {
 	data, err := os.ReadFile(path)
 	if err != nil {

@@ -4,6 +4,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -200,6 +201,10 @@ func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 	c.ClientAdvertise, c.HTTPAdvertise = n.Config.AdvertiseAddr, n.Config.AdvertiseHTTPAddr
 	c.Secret, c.ClientPassword, c.Join = n.Config.Secret, n.Config.Password, n.Config.Join
 	c.Token, c.SecretFile = n.Config.Token, n.Config.OwnSecret()
+	c.Passwords = func() (string, string) {
+		cfg := cmp.Or(n.configured.Load(), &n.Config)
+		return cfg.Password, cfg.AdminPassword
+	}
 	c.ClientTLS = secure.Client{Files: n.Config.TLS.Files}
 	c.HasServers = supervisor.HasServers(n.Config.Dir)
 	c.BootstrapExpect, c.Protection = n.Config.BootstrapExpect, n.protection(n.Config)

@@ -2,7 +2,7 @@
 # test.sh makes the packages from a clone, so of what is committed, and tries them on a Debian system in
 # a folder, with processes and a loopback interface of its own: install, run, upgrade from the released
 # commit under load, remove, purge. Needs root, debootstrap, and the history of the repository. No
-# systemd runs there: the script does what the unit says. boot.sh then tests the units under systemd.
+# systemd runs there: the script does what the unit says. guide.sh and boot.sh then test under systemd.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 if [ "${1:-}" != inside ]; then
@@ -30,6 +30,11 @@ if [ "${1:-}" != inside ]; then
 		ip link set lo up
 		mount -t proc proc "$0/proc"
 		exec chroot "$0" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8 sh /test.sh inside' "$root"
+
+	root="$work/machine"
+	cp -a "$system" "$root"
+	cp "$work/root/codis.deb" "$work/clone/admin/docs/setup.md" "$root"
+	"$here/guide.sh" "$root"
 
 	root="$work/booted"
 	cp -a "$system" "$root"

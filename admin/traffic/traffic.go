@@ -151,7 +151,7 @@ func (r *Report) Print(w io.Writer) error {
 		fmt.Fprintf(table, "%d\t%s\t%s\t%s\n", r.failures[f].count, usertext.Terminal(f.command), usertext.Terminal(f.why), r.failures[f].example)
 	}
 	if len(r.Suggested) > 0 {
-		fmt.Fprintf(table, "\nCross-slot commands work while one group owns all slots. For more groups, run:\n\n%s\n", strings.Join(r.Suggested, "\n"))
+		fmt.Fprintf(table, "\nCross-slot commands fail only without their co-location rules, which the setting colocate auto adds on first use. To add them beforehand, run:\n\n%s\n", strings.Join(r.Suggested, "\n"))
 	}
 	return table.Flush()
 }

@@ -34,7 +34,7 @@ func bodies() []Body {
 		RotationBegin{Kind: SecretServers, New: "new", Force: true}, RotationAdvance{Kind: SecretServers, Epoch: 3, Skipped: "node n2"},
 		RestoreDone{Task: 9, Rules: []Rule{{Name: "r", Auto: new(Automatic)}}, Groups: []GroupAdd{{ID: 1, Servers: []Server{{Addr: "h:1"}}}}, Slots: []SlotRange{{End: 1023, Group: 1}}},
 		UserSet{Name: "ann", Rules: "on", Was: "off", Extended: true},
-		TokenAdd{Name: "aaaaaaaa", Key: strings.Repeat("a", 64), Until: 5}, TokenUse{Name: "aaaaaaaa", Node: "n2", Incarnation: "i2"},
+		TokenAdd{Name: "aaaaaaaa", Key: strings.Repeat("a", 64), Until: 5, Reusable: true}, TokenUse{Name: "aaaaaaaa", Node: "n2", Incarnation: "i2"},
 		JobCreate{Kind: JobMigrate, Moves: moves, Options: JobOptions{KeysPerSecond: 1, BytesPerSecond: 2, Consent: true, Separate: true}},
 		RuleAdd{Rule: Rule{Name: "r", DB: new(int), Prefixes: []string{"p"}, Slot: 1, Except: []int{2}, Auto: &Automatic{Command: "EVAL", Requests: 1}}, Replace: true}, RuleDel{Name: "r", Decline: true},
 		RulesImport{Rules: []Rule{{Name: "r", Replaces: []FormerRule{{Name: "q", Auto: new(Automatic)}}}}},

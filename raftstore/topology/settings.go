@@ -244,10 +244,7 @@ func (d Setting) check(value string) error {
 	}
 	number, ok := d.number(value)
 	if !ok {
-		hint := ""
-		if d.Kind == KindDuration {
-			hint = ", such as 500ms, 30s or 5m"
-		}
+		hint := map[SettingKind]string{KindDuration: ", " + DurationUnits, KindBytes: ", " + SizeUnits}[d.Kind]
 		return fmt.Errorf("%q is not a %s%s", clip(value), d.Kind, hint)
 	}
 	if number < d.Min || number > d.Max {

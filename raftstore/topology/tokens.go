@@ -17,7 +17,7 @@ const (
 	tokenNameLength = 8 // bytes
 )
 
-// Token is the stored form of a single-use join token. The token's text is never stored.
+// Token is the stored form of a join token. The token's text is never stored.
 type Token struct {
 	// Key is a hash of the token's text. It authenticates the peer handshake, but joining requires the token itself.
 	Key string `json:"key"`
@@ -26,6 +26,8 @@ type Token struct {
 	// Node and Incarnation identify the node that redeemed the token, if any.
 	Node        string `json:"node,omitempty"`
 	Incarnation string `json:"incarnation,omitempty"`
+	// Reusable is set if the token admits any number of nodes, and also grants the node passwords.
+	Reusable bool `json:"reusable,omitempty"`
 }
 
 // NewToken builds a token from a random string. Its prefix, the token's name, is a checksum that lets typos be detected locally.
@@ -50,15 +52,25 @@ func hashOfToken(label, random string) string {
 
 // TokenAdd stores a new join token.
 type TokenAdd struct {
-	Name  string `json:"name"`
-	Key   string `json:"key"`
-	Until int64  `json:"until"`
+	Name     string `json:"name"`
+	Key      string `json:"key"`
+	Until    int64  `json:"until"`
+	Reusable bool   `json:"reusable,omitempty"`
 }
 
 func (b TokenAdd) typeName() string { return "token-add" }
-func (b TokenAdd) since() Format    { return 5 }
+
+func (b TokenAdd) since() Format {
+	if b.Reusable {
+		return 8
+	}
+	return 5
+}
 
 func (b TokenAdd) describe(*State) string {
+	if b.Reusable {
+		return fmt.Sprintf("token %s created, valid for any number of joins until %s", b.Name, atMinute(b.Until))
+	}
 	return fmt.Sprintf("token %s made, with which a node can join until %s", b.Name, atMinute(b.Until))
 }
 
@@ -78,7 +90,7 @@ func (b TokenAdd) apply(s *State, c Command, _ uint64) *Error {
 	if len(tokens) >= MaxTokens {
 		return refuse(CodeBusy, "the limit of %d tokens is reached", MaxTokens).hint("tokens are deleted a day after they expire; use shorter lifetimes when adding many nodes")
 	}
-	tokens[b.Name] = Token{Key: b.Key, Until: b.Until}
+	tokens[b.Name] = Token{Key: b.Key, Until: b.Until, Reusable: b.Reusable}
 	s.Tokens = tokens
 	return nil
 }
@@ -114,6 +126,8 @@ func (b TokenUse) apply(s *State, c Command, _ uint64) *Error {
 		refusal = refuse(CodeBadArg, "node %s has already used token %s, and tokens are single-use", token.Node, b.Name)
 	case token.Until <= c.At:
 		refusal = refuse(CodeBadArg, "token %s expired at %s", b.Name, atMinute(token.Until))
+	case token.Reusable:
+		return nil
 	default:
 		tokens := maps.Clone(s.Tokens)
 		token.Node, token.Incarnation = b.Node, b.Incarnation

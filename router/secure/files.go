@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"regexp"
 	"strings"
 	"time"
 )
@@ -86,44 +87,87 @@ func (f Files) verify(name string) error {
 	return err
 }
 
-// readCA loads the CA file. Without one it returns nil, which selects the system roots.
+// readCA loads the CA file. Without one it returns nil, which selects the system roots. If only some blocks are unusable, it returns
+// the other certificates along with the error.
 func (f Files) readCA() (*x509.CertPool, error) {
 	if f.CA == "" {
 		return nil, nil
 	}
 	text, err := readPEM(f.CA, "CERTIFICATE")
-	if err != nil {
+	if text == nil {
 		return nil, err
 	}
-	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(text) {
-		return nil, fmt.Errorf("%w: %s: the file contains no valid certificate", ErrCertificate, f.CA)
+	pool, n := x509.NewCertPool(), 0
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if !strings.HasSuffix(block.Type, "CERTIFICATE") {
+			continue
+		}
+		n++
+		if cert, invalid := x509.ParseCertificate(block.Bytes); invalid == nil {
+			pool.AddCert(cert)
+		} else if err == nil {
+			err = fmt.Errorf("%w: %s: certificate %d is not valid: %w", ErrCertificate, f.CA, n, invalid)
+		}
 	}
-	return pool, nil
+	return pool, err
 }
 
-// readPEM reads a file that must contain a block whose type ends with kind. It strips a byte order mark.
+// Pinned returns a client that accepts only the certificate in f, whatever its issuer, and also presents it.
+func (f Files) Pinned() (Client, error) {
+	pair, err := f.pair()
+	if err != nil {
+		return Client{}, err
+	}
+	c := Client{On: true, Files: Files{Cert: f.Cert, Key: f.Key, CA: f.Cert}}
+	if leaf := pair.Leaf; len(leaf.IPAddresses) > 0 {
+		c.Name = leaf.IPAddresses[0].String()
+	} else if len(leaf.DNSNames) > 0 {
+		c.Name = strings.Replace(leaf.DNSNames[0], "*", "node", 1)
+	}
+	return c, nil
+}
+
+// pemStart matches the start of a PEM block, with what concatenating files can put before it on its line.
+var pemStart = regexp.MustCompile(`(?m)(^|-----)[ \t\x{feff}]*-----BEGIN `)
+
+// checkBlocks returns an error if text has a block that package pem would silently skip.
+func checkBlocks(path string, text []byte) error {
+	if at := bytes.IndexByte(text, 0); at >= 0 {
+		return fmt.Errorf("%w: %s: from line %d, the file is not plain text: save PEM as ASCII, or convert DER with openssl", ErrCertificate, path, 1+bytes.Count(text[:at], []byte("\n")))
+	}
+	parts := bytes.Split(text, []byte("\n-----BEGIN "))
+	for i, part := range parts[1:] {
+		if block, _ := pem.Decode(append([]byte("-----BEGIN "), part...)); block == nil {
+			return fmt.Errorf("%w: %s: PEM block %d of %d is damaged or truncated", ErrCertificate, path, i+1, len(parts)-1)
+		}
+	}
+	if bytes.Count(text, []byte("\n-----END ")) >= len(parts) {
+		return fmt.Errorf("%w: %s: a PEM block has no -----BEGIN line of its own", ErrCertificate, path)
+	}
+	return nil
+}
+
+// readPEM reads a file that must contain a block whose type ends with kind. It ignores byte order marks, also between the blocks.
+// If another block is unusable, it returns the text along with the error.
 func readPEM(path, kind string) ([]byte, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrCertificate, err)
 	}
-	text = bytes.TrimPrefix(text, []byte("\xef\xbb\xbf"))
+	text = pemStart.ReplaceAll(text, []byte("$1\n-----BEGIN "))
+	damage := checkBlocks(path, text)
 	found := "the file contains no PEM block (-----BEGIN " + kind + "-----)"
-	if bytes.IndexByte(text, 0) >= 0 {
-		found = "the file is not plain text: save PEM as ASCII, or convert DER with openssl"
-	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		switch {
 		case strings.Contains(block.Type, "ENCRYPTED") || block.Headers["DEK-Info"] != "":
 			found = "the key is encrypted: openssl pkey -in " + path + " removes the passphrase"
 		case strings.HasSuffix(block.Type, kind):
-			return text, nil
+			return text, damage
 		default:
 			found = fmt.Sprintf("the file contains a %s instead of a %s", strings.ToLower(block.Type), strings.ToLower(kind))
 		}
 	}
-	return nil, fmt.Errorf("%w: %s: %s", ErrCertificate, path, found)
+	return nil, cmp.Or(damage, fmt.Errorf("%w: %s: %s", ErrCertificate, path, found))
 }
 
 // checkDates returns an error if cert has expired or is not valid yet.

@@ -81,6 +81,13 @@ func TestErrorsNameTheMistake(t *testing.T) {
 	windows := func(text []byte) []byte {
 		return append([]byte("\xef\xbb\xbf"), bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n"))...)
 	}
+	// bundle appends a changed copy of the CA certificate to that of another CA.
+	bundle := func(change func([]byte) []byte) secure.Files {
+		first, _ := os.ReadFile(other.File)
+		return secure.Files{Cert: good.Cert, Key: good.Key, CA: rewrite(good.CA, func(ca []byte) []byte { return append(first, change(ca)...) })}
+	}
+	joined := bundle(func(ca []byte) []byte { return ca })
+	joined.CA = rewrite(joined.CA, func(text []byte) []byte { return bytes.ReplaceAll(text, []byte("-----\n-----"), []byte("----------")) })
 	binary := func([]byte) []byte { return []byte{0x30, 0x82, 0, 1} }
 	for name, tt := range map[string]struct {
 		files secure.Files
@@ -92,6 +99,11 @@ func TestErrorsNameTheMistake(t *testing.T) {
 		"no file":             {secure.Files{Cert: good.Cert + "x", Key: good.Key}, []string{good.Cert + "x", "no such file"}},
 		"the key for both":    {secure.Files{Cert: good.Key, Key: good.Key}, []string{good.Key, "contains a private key instead of a certificate"}},
 		"not PEM":             {secure.Files{Cert: rewrite(good.Cert, binary), Key: good.Key}, []string{"changed.pem", "not plain text"}},
+		"a damaged block":     {bundle(func(ca []byte) []byte { return bytes.Replace(ca, []byte("\nM"), []byte("\n!"), 1) }), []string{"changed.pem", "block 2 of 2 is damaged"}},
+		"a truncated block":   {bundle(func(ca []byte) []byte { return ca[:200] }), []string{"block 2 of 2 is damaged or truncated"}},
+		"a quoted block":      {bundle(func(ca []byte) []byte { return append([]byte(`"`), ca...) }), []string{"no -----BEGIN line of its own"}},
+		"a UTF-16 block":      {bundle(func([]byte) []byte { return []byte("\xff\xfe-\x00-\x00") }), []string{"from line", "not plain text"}},
+		"no certificate":      {bundle(func(ca []byte) []byte { return bytes.Replace(ca, []byte("\nM"), []byte("\nA"), 1) }), []string{"certificate 2 is not valid"}},
 		"authorities missing": {secure.Files{Cert: good.Cert, Key: good.Key, CA: rewrite(good.CA, func([]byte) []byte { return nil })}, []string{"changed.pem", "no PEM"}},
 	} {
 		_, err := secure.Open(tt.files, quiet)
@@ -112,6 +124,8 @@ func TestErrorsNameTheMistake(t *testing.T) {
 		want []string
 	}{
 		"good":                {addr, secure.Client{On: true, Files: good}, nil},
+		"appended with a BOM": {addr, secure.Client{On: true, Files: bundle(windows)}, nil},
+		"without a newline":   {addr, secure.Client{On: true, Files: joined}, nil},
 		"by its name":         {addr, secure.Client{On: true, Files: good, Name: "node.example"}, nil},
 		"another name":        {addr, secure.Client{On: true, Files: good, Name: "else.example"}, []string{"node.example, 127.0.0.1", "not for else.example"}},
 		"another authority":   {addr, secure.Client{On: true, Files: other.Issue(t, nil)}, []string{"is not signed by", other.File}},

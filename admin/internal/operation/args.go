@@ -204,9 +204,9 @@ func (k *Keys) ParseArg(arg string) error {
 }
 
 func (b *Bytes) ParseArg(arg string) error {
-	n, ok := topology.ParseBytes(arg)
+	n, ok := topology.ParseBytes(topology.NormalSize(arg))
 	if !ok {
-		return BadArg("%s is not a size, such as 2mb", Quote(arg))
+		return BadArg("%s is not a size, %s", Quote(arg), topology.SizeUnits)
 	}
 	*b = Bytes(n)
 	return nil

@@ -43,6 +43,7 @@ func TestPageSuggestsRules(t *testing.T) {
 	t.Parallel()
 	c := nodetest.NewCluster(t, 1, []string{resptest.StartRedis(t).Addr})
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "ADD", "2", resptest.StartRedis(t).Addr)
+	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "colocate", "suggest")
 	nodetest.Do(t, c.Addr(0), "MSETNX", "rq:job:1", "a", "rq:queue", "b")
 	p := openPage(t, startBrowser(t), c.HTTP(0))
 	p.visit("slots")

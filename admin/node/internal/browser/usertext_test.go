@@ -119,7 +119,7 @@ func TestUserTextStaysText(t *testing.T) {
 	addr := c.Addr(0)
 	o := outputs{t, addr, resptest.StartRedis(t, resptest.WithFile)}
 	nodetest.Do(t, addr, "CODIS.GROUP", "ADD", "2", resptest.StartRedis(t).Addr)
-	nodetest.Do(t, addr, "CODIS.CONFIG", "SET", "script-keys", "deny", "slowlog-log-slower-than", "1us")
+	nodetest.Do(t, addr, "CODIS.CONFIG", "SET", "colocate", "suggest", "script-keys", "deny", "slowlog-log-slower-than", "1us")
 	p := openPage(t, startBrowser(t), c.HTTP(0))
 	p.allowFailedRequests(true) // reloading aborts requests
 	suggested := 0

@@ -29,7 +29,7 @@ func TestKeyNamesReachOnlyTheirReaders(t *testing.T) {
 	for name, keys := range map[string]string{"shop": "~shop:*", "all": "%R~*"} {
 		nodetest.Do(t, c.Addr(0), "ACL", "SETUSER", name, "on", ">x", "~shop:*", keys, "+@all", "role:admin")
 	}
-	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "slowlog-log-slower-than", "1us")
+	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "colocate", "suggest", "slowlog-log-slower-than", "1us")
 	for _, server := range servers { // the key is an orphan on one of the servers
 		server.Do(t, "SET", "salary:orphan", "v")
 	}

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -20,6 +21,8 @@ import (
 func TestSetupGuide(t *testing.T) {
 	t.Parallel()
 	g := followGuide(t, "setup", "7100", "19000")
+	backup := func(name string) string { return unitSetting(t, "codis-backup.service", name) }
+	g.run(1, fmt.Sprintf("set -a; %s; until %s; do sleep 1; done", backup("Environment"), backup("ExecStart")))
 	g.run(1, "codis backup --verify /var/lib/codis-backups/codis-*")
 	g.run(3, unitSetting(t, "codis-servers.service", "ExecStop")+"\n! redis-cli -h 10.0.0.3 -p 7100 PING")
 	g.run(3, unitSetting(t, "codis-servers.service", "ExecStart")+"\nuntil redis-cli -h 10.0.0.3 -p 7100 PING; do sleep 0.2; done")
@@ -30,22 +33,39 @@ func TestExternalGuide(t *testing.T) {
 	followGuide(t, "external", "6379", "6380", "19000")
 }
 
-// followGuide runs the shell blocks of a page. Each machine is a directory and a loopback address.
-func followGuide(t *testing.T, page string, protectedPorts ...string) *guide {
+func TestCertificateRecipe(t *testing.T) {
+	t.Parallel()
 	g := newGuide(t)
-	var output string
-	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)\n(.*?)```").FindAllStringSubmatch(nodetest.ManualPage(t, page), -1) {
-		machines := map[string]int{"# On 10.0.0.1": 1, "# On every machine": 3}[block[1]]
-		if machines == 0 {
-			t.Fatalf("the block does not say where it runs: %s", block[0])
+	if output := g.follow("tls"); !strings.HasSuffix(output, "PONG\n") {
+		t.Errorf("the last step printed %q, want PONG", output)
+	}
+	g.run(2, "codis join TOKEN --tls-cert-file /etc/codis/node.crt --tls-key-file /etc/codis/node.key --tls-addr 19000 --tls-ca-cert-file /etc/codis/ca.crt; codis nodes")
+}
+
+// follow runs the shell blocks of a page, and returns the output of the last. Each machine is a directory and a loopback address.
+func (g *guide) follow(page string) (output string) {
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)\n(.*?)```").FindAllStringSubmatch(nodetest.ManualPage(g.T, page), -1) {
+		machines := map[string][]int{"# On 10.0.0.1": {1}, "# On every machine": {1, 2, 3}, "# On each other machine": {2, 3}}[block[1]]
+		if machines == nil {
+			g.Fatalf("the block does not say where it runs: %s", block[0])
 		}
-		if strings.Contains(block[2], "redis-cli") {
+		if strings.Contains(block[2], "greeting") {
 			g.waitHealthy()
 		}
-		for machine := 1; machine <= machines; machine++ {
+		for _, machine := range machines {
 			output = g.run(machine, block[2])
 		}
+		if token := regexp.MustCompile(`codis join (\S+@\S+)`).FindStringSubmatch(output); token != nil {
+			g.token = token[1]
+		}
 	}
+	return output
+}
+
+// followGuide follows a setup guide, and checks that the given ports need a password.
+func followGuide(t *testing.T, page string, protectedPorts ...string) *guide {
+	g := newGuide(t)
+	output := g.follow(page)
 	if output != "OK\nhello\n" {
 		t.Errorf("the last step printed %q, want OK and hello", output)
 	}
@@ -66,6 +86,8 @@ func unitSetting(t *testing.T, unit, name string) string {
 type guide struct {
 	*testing.T
 	dir string
+	// token is the last one that codis init has printed.
+	token string
 	// ports holds pairs of a documented port and its free replacement.
 	ports []string
 }
@@ -87,18 +109,14 @@ func (g *guide) root(machine int) string { return filepath.Join(g.dir, fmt.Sprin
 // localize replaces addresses, paths, and the commands that need root, SSH or systemd.
 func (g *guide) localize(machine int, script string) string {
 	root := g.root(machine)
-	backup := func(name string) string { return unitSetting(g.T, "codis-backup.service", name) }
-	script = strings.NewReplacer(
-		"servers 3\n", "servers 3\nserver-port 7100\n",
-		"systemctl enable --now codis-backup.timer", "",
-		"systemctl start codis-backup", fmt.Sprintf("set -a; %s; . %s; until %s; do sleep 1; done", backup("Environment"), backup("EnvironmentFile"), backup("ExecStart")),
-	).Replace(script)
+	own := fmt.Sprintf(" --id m%d --addr 10.0.0.%[1]d:19000 --dir /var/lib/codis --server-port 7100", machine)
+	script = strings.NewReplacer("codis init", "codis init"+own, "codis join", "codis join"+own).Replace(script)
 	return strings.NewReplacer(append([]string{
 		"IP=10.0.0.1", fmt.Sprint("IP=127.0.0.1", machine),
 		"scp ", "cp ", "10.0.0.2:/", g.root(2) + "/", "10.0.0.3:/", g.root(3) + "/",
 		"10.0.0.", "127.0.0.1", // 127.0.0.11 to 13, so that the CLI's default address does not work
 		"/etc/", root + "/etc/", "/var/", root + "/var/",
-		"chgrp codis", fmt.Sprint("chgrp ", os.Getgid()),
+		"TOKEN", g.token, "-g codis", fmt.Sprint("-g ", os.Getgid()), "chgrp codis", fmt.Sprint("chgrp ", os.Getgid()),
 		"--daemonize yes", "&",
 		"systemctl enable --now --no-block codis", "codis start --config " + root + "/etc/codis/codis.conf &",
 	}, g.ports...)...).Replace(script)
@@ -122,6 +140,11 @@ func (g *guide) run(machine int, script string) string {
 	nodetest.Must(g, cmd.Start())
 	g.Cleanup(func() {
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails if the processes have already exited
+		pidFile := g.root(machine) + "/var/lib/codis/codis.pid"
+		if text, err := os.ReadFile(pidFile); err == nil { // the node has left the process group
+			pid, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+			nodetest.Must(g, errors.Join(syscall.Kill(pid, syscall.SIGKILL), os.Remove(pidFile)))
+		}
 		_, _ = io.Copy(io.Discard, exited)
 		exited.Close()
 	})
@@ -137,7 +160,6 @@ func (g *guide) run(machine int, script string) string {
 func (g *guide) waitHealthy() {
 	g.Helper()
 	for machine := 1; machine <= 3; machine++ {
-		g.run(machine, `export CODIS_PASSWORD=$(cat /etc/codis/client-password)
-			until codis info --json | grep -q '"health": "ok"'; do codis info; sleep 1; done`)
+		g.run(machine, `until codis info --json | grep -q '"health": "ok"'; do codis info; sleep 1; done`)
 	}
 }

@@ -194,6 +194,7 @@ func TestFromCodis3WithoutAStop(t *testing.T) {
 	old.shutdown()
 	old.check(c.Addr(0))
 
+	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "colocate", "suggest")
 	checkTraffic(t, c.Addr(0))
 
 	next := one.StartReplica(t)

@@ -154,6 +154,7 @@ func testUpgradeOfReleasedData(t *testing.T, r *release) {
 	if got := waitReleasedData(t, nodes[0].Addr); got != want {
 		t.Errorf("all are upgraded: got\n%s, want\n%s", got, want)
 	}
+	nodetest.WaitText(t, nodes[0].Addr, "CODIS.CONFIG GET colocate", "suggest")
 }
 
 // TestManagedUpgrade upgrades a managed cluster without restarting its servers. Their directories then survive a power cut,
@@ -199,7 +200,8 @@ func waitReleasedData(t *testing.T, addr string) string {
 	})
 	var export map[string]json.RawMessage
 	nodetest.Must(t, json.Unmarshal([]byte(nodetest.ExportTopology(t, addr)), &export))
-	text := fmt.Sprintf("%s\n%s\n%s\n%s\n%s\n", export["groups"], export["slots"], export["settings"], export["secrets_left_out"], export["rules"])
+	settings := strings.Replace(string(export["settings"]), "\n    \"colocate\": \"suggest\",", "", 1) // format 8 adds it, to keep the behavior
+	text := fmt.Sprintf("%s\n%s\n%s\n%s\n%s\n", export["groups"], export["slots"], settings, export["secrets_left_out"], export["rules"])
 	var jobs []struct {
 		ID    uint64
 		State string

@@ -1,0 +1,124 @@
+package setup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"codis/admin"
+	"codis/admin/config"
+	"codis/router/resp"
+)
+
+const (
+	readyPoll    = 100 * time.Millisecond
+	queryTimeout = 5 * time.Second
+)
+
+// Result describes a node that is ready. It holds no password.
+type Result struct {
+	Node    string `json:"node"`
+	Cluster string `json:"cluster_id"`
+	Nodes   int    `json:"nodes"`
+	Groups  int    `json:"groups"`
+	// Addr is the client address, which needs TLS if OnlyTLS is set.
+	Addr      string `json:"addr"`
+	OnlyTLS   bool   `json:"only_tls"`
+	Dashboard string `json:"dashboard"`
+	// Config holds the client password, and AdminPasswordFile the admin password, if there is one.
+	Config            string `json:"config"`
+	AdminPasswordFile string `json:"admin_password_file"`
+	// Token is the argument of codis join. Only Init returns one.
+	Token string `json:"token,omitempty"`
+}
+
+// start starts the node unless it is running, and waits until it is ready.
+func (m *machine) start(ctx context.Context) (Result, error) {
+	cfg, err := m.load()
+	if err != nil {
+		return Result{}, err
+	}
+	result := Result{Addr: cfg.AdvertiseAddr, OnlyTLS: cfg.OnlyTLS(), Dashboard: "http://" + cfg.AdvertiseHTTPAddr + "/", Config: m.path, AdminPasswordFile: m.option("admin-password-file")}
+	if cfg.TLS.HTTP {
+		result.Dashboard = "https://" + cfg.AdvertiseHTTPAddr + "/"
+	}
+	var failed <-chan error
+	if !m.hasNode || errors.As(m.check(ctx, cfg, &result), new(*resp.DialError)) {
+		if failed, err = m.launch(ctx); err != nil {
+			return result, err
+		}
+	}
+	var waiting error
+	for {
+		if err := m.check(ctx, cfg, &result); err == nil {
+			return result, nil
+		} else if ctx.Err() == nil || waiting == nil {
+			waiting = err
+		}
+		select {
+		case err := <-failed:
+			return result, err
+		case <-ctx.Done():
+			return result, fmt.Errorf("the node is not ready yet (%v); it keeps trying, so see its log, and run this command again", waiting)
+		case <-time.After(readyPoll):
+		}
+	}
+}
+
+// check returns nil once the node has a lease and the leader can place servers on it. It fills in the result.
+func (m *machine) check(ctx context.Context, cfg config.Config, result *Result) error {
+	var info admin.Overview
+	if err := m.query(ctx, &info, "CODIS.INFO", "LOCAL"); err != nil {
+		return err
+	}
+	result.Node, result.Cluster, result.Nodes, result.Groups = info.NodeID, info.ClusterID, info.Counts.Nodes, info.Counts.Groups
+	switch {
+	case cfg.ID != "" && info.NodeID != cfg.ID:
+		return fmt.Errorf("node %s responds at %s", info.NodeID, cfg.Addr)
+	case info.LeaseLeftMS == nil || *info.LeaseLeftMS <= 0:
+		return errors.New("it has no contact with a leader")
+	case cfg.Servers.Count == 0:
+		return nil
+	}
+	var fleet admin.Fleet
+	if err := m.query(ctx, &fleet, "CODIS.SERVERS"); err != nil {
+		return err
+	}
+	switch at := slices.IndexFunc(fleet.Machines, func(n admin.Machine) bool { return n.Node == info.NodeID && n.Up }); {
+	case at < 0:
+		return errors.New("it has not reported to the leader")
+	case fleet.Machines[at].Problem != "":
+		return fmt.Errorf("it cannot start servers: %s", fleet.Machines[at].Problem)
+	}
+	return nil
+}
+
+// invite returns a new token for codis join.
+func (m *machine) invite(ctx context.Context) (string, error) {
+	var made admin.Token
+	err := m.query(ctx, &made, "CODIS.NODE", "TOKEN", "REUSABLE")
+	return made.Join, err
+}
+
+// query runs an admin command on the local node, and decodes its result.
+func (m *machine) query(ctx context.Context, into any, args ...string) error {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	options, err := config.LocalClient(m.path)
+	if err != nil {
+		return err
+	}
+	client, err := resp.Dial(ctx, options)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	reply, err := client.Do(ctx, append([]string{"CODIS.JSON"}, args...)...)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(reply.Str, into)
+}

@@ -1,0 +1,122 @@
+// Package setup implements `codis init` and `codis join`. They write a node's config file and secrets, start the node and wait for it.
+// Everything else is left to `codis start`, so a machine that was set up here can be managed like any other. Package cli has the
+// command line.
+package setup
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"os"
+	"slices"
+	"strings"
+
+	"codis/admin/config"
+	"codis/raftstore"
+	"codis/raftstore/topology"
+	"codis/router/secure"
+)
+
+// Request describes the node to set up.
+type Request struct {
+	// Path is the config file, and Options are the node options that the operator has given.
+	Path    string
+	Options []config.Option
+	// Progress is called with each completed step.
+	Progress func(text string)
+}
+
+// Init makes this machine the first node of a new cluster, unless it already has a node.
+func Init(ctx context.Context, r Request) (Result, error) {
+	m, err := inspect(r)
+	if err != nil {
+		return Result{}, err
+	}
+	if !m.hasNode {
+		// A failed attempt leaves the secret in the data directory. Without it, that directory has been lost.
+		if _, err := os.Stat(config.Config{Dir: m.stored("dir")}.OwnSecret()); m.stored("join") != "" || m.stored("id") != "" && err != nil {
+			return Result{}, fmt.Errorf("%s belongs to an existing cluster, so nothing was changed; run codis join with a token from a member, "+
+				"or delete that file and admin-password beside it to create another cluster", m.path)
+		}
+		if err := m.complete(ctx, ownAddress); err != nil {
+			return Result{}, err
+		}
+		// An earlier attempt may have shown its passwords to the operator.
+		earlier, _ := config.LocalClient(m.path)
+		in := raftstore.Invitation{Secret: rand.Text(), Password: cmp.Or(m.stored("password"), rand.Text()), AdminPassword: rand.Text()}
+		if earlier.User != "" {
+			in.AdminPassword = earlier.Password
+		}
+		if err := cmp.Or(m.write(in), m.scheduleBackups(ctx)); err != nil {
+			return Result{}, err
+		}
+	}
+	result, err := m.start(ctx)
+	if err == nil {
+		result.Token, err = m.invite(ctx)
+	}
+	return result, err
+}
+
+// Join makes this machine a node of the cluster that a token from Init belongs to, unless it is one already.
+func Join(ctx context.Context, r Request, token string) (Result, error) {
+	peers := raftstore.DefaultConfig()
+	secret, addr, _ := strings.Cut(strings.Trim(token, "\"' \t\r\n"), "@")
+	if _, _, err := topology.ReadToken(secret); err != nil || topology.CheckAddr(addr) != nil {
+		return Result{}, fmt.Errorf("%w: the token is mistyped or truncated; copy the whole line that codis init prints on a member", config.ErrInvalid)
+	}
+	m, err := inspect(r)
+	if err != nil {
+		return Result{}, err
+	}
+	peers.Token, peers.Logger = secret, slog.New(slog.DiscardHandler)
+	peers.ClientTLS.Files = secure.Files{Cert: m.option("tls-cert-file"), Key: m.option("tls-key-file")}
+	if m.hasNode {
+		return m.rejoin(ctx, peers, addr)
+	}
+	if err := m.complete(ctx, func() (net.IP, error) { return addressToward(ctx, addr) }); err != nil {
+		return Result{}, err
+	}
+	peers.ID = m.option("id")
+	in, err := raftstore.FetchInvitation(ctx, peers, addr)
+	if errors.As(err, new(*net.OpError)) {
+		return Result{}, fmt.Errorf("%w; check that the node is running, and that this machine can reach its client and peer ports", err)
+	} else if err != nil {
+		reason, _, _ := strings.Cut(err.Error(), ": create a new one")
+		return Result{}, fmt.Errorf("cannot join through %s: %s; codis init on a member prints a new token", addr, reason)
+	}
+	own := cmp.Or(m.option("advertise-addr"), m.option("addr"))
+	if other, taken := in.Members[peers.ID]; taken && other != own {
+		return Result{}, fmt.Errorf("the cluster already has a node %s, at %s; pass another --id, or first remove that node", peers.ID, other)
+	} else if taken { // the machine has lost its directory, and this option lets a node replace its former self
+		m.set("bootstrap-expect", "2")
+	}
+	members := slices.DeleteFunc(slices.Sorted(maps.Values(in.Members)), func(member string) bool { return member == addr || member == own })
+	m.set("join", strings.Join(append([]string{addr}, members[:min(len(members), 2)]...), ","))
+	if err := m.write(in); err != nil {
+		return Result{}, err
+	}
+	return m.start(ctx)
+}
+
+// rejoin starts the machine's node, and checks that it belongs to the cluster at addr.
+func (m *machine) rejoin(ctx context.Context, peers raftstore.Config, addr string) (Result, error) {
+	result, err := m.start(ctx)
+	if err != nil {
+		return result, err
+	}
+	wanted, err := raftstore.ClusterAt(ctx, peers, addr)
+	if err != nil {
+		return result, fmt.Errorf("this machine already runs node %s of cluster %s, and the token's node does not respond: %w", result.Node, result.Cluster, err)
+	}
+	if wanted != result.Cluster {
+		return result, fmt.Errorf("this machine runs node %s of cluster %s, and the token is for cluster %s, so nothing was changed; "+
+			"to move it, remove the node (codis docs nodes), stop it, and move %s away", result.Node, result.Cluster, wanted, m.option("dir"))
+	}
+	return result, nil
+}

@@ -1,0 +1,119 @@
+package command_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"codis/admin/internal/setup"
+	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
+)
+
+// installation is a config file for codis init or codis join, without servers.
+type installation struct {
+	t          *testing.T
+	path, addr string
+}
+
+func newInstallation(t *testing.T) *installation {
+	in := &installation{t, filepath.Join(t.TempDir(), "my config", "codis.conf"), fmt.Sprint("127.0.0.1:", resptest.FreePort(t, 10000, 20000))}
+	t.Cleanup(in.stop)
+	return in
+}
+
+func (in *installation) file(name string) string { return filepath.Join(filepath.Dir(in.path), name) }
+
+func (in *installation) stop() {
+	text, _ := os.ReadFile(in.file("data/codis.pid"))
+	if pid, err := strconv.Atoi(strings.TrimSpace(string(text))); err == nil {
+		_ = syscall.Kill(pid, syscall.SIGKILL) // fails if it has exited
+		nodetest.Must(in.t, os.Remove(in.file("data/codis.pid")))
+		resptest.WaitFor(in.t, "the node to exit", func() bool {
+			stat, err := os.ReadFile(fmt.Sprint("/proc/", pid, "/stat"))
+			return err != nil || strings.Contains(string(stat), ") Z ")
+		})
+	}
+}
+
+// run returns the output of a command, which must fail if and only if refusal is not empty.
+func (in *installation) run(refusal string, args ...string) string {
+	in.t.Helper()
+	cmd := exec.CommandContext(nodetest.Within(in.t, nodetest.Timeout), nodetest.Binary(in.t), args...)
+	var stderr strings.Builder
+	cmd.Env, cmd.Stderr = []string{"CODIS_CONFIG=" + in.path}, &stderr
+	output, err := cmd.Output()
+	if (err != nil) != (refusal != "") || !strings.Contains(stderr.String(), refusal) {
+		in.t.Fatalf("%q: got %v, want %q\n%s%s", args, err, refusal, output, &stderr)
+	}
+	return string(output)
+}
+
+func (in *installation) setUp(refusal, id string, args ...string) (r setup.Result) {
+	in.t.Helper()
+	if output := in.run(refusal, append(args, "--json", "--addr", in.addr, "--id", id, "--servers", "0")...); refusal == "" {
+		nodetest.Must(in.t, json.Unmarshal([]byte(output), &r))
+	}
+	return r
+}
+
+func TestInitAndJoin(t *testing.T) {
+	t.Parallel()
+	first, second, other := newInstallation(t), newInstallation(t), newInstallation(t)
+	first.run("install Redis or Valkey", "init", "--addr", first.addr)
+	made := first.setUp("", "a", "init", "--site", "east", "--password", "my #pass")
+	files := nodetest.ReadFile(t, first.path) + nodetest.ReadFile(t, first.file("admin-password")) + nodetest.ReadFile(t, first.file("data/secret"))
+
+	second.setUp("mistyped", "b", "join", made.Token[1:])
+	second.setUp("grants no passwords", "b", "join", strings.TrimSpace(first.run("", "node", "token"))+"@"+first.addr)
+	expiring := strings.TrimSpace(first.run("", "node", "token", "--reusable", "--valid", "1s"))
+	expired := time.Now().Add(time.Second)
+	second.setUp("already has a node a", "a", "join", made.Token)
+	if _, err := os.Stat(second.path); err == nil {
+		t.Error("a refused join has written the config file")
+	}
+	joined := second.setUp("", "b", "join", "'"+made.Token+"'\r", "--site", "east")
+	if joined.Cluster != made.Cluster || joined.Nodes != 2 || nodetest.ReadFile(t, second.file("admin-password")) != nodetest.ReadFile(t, first.file("admin-password")) {
+		t.Errorf("got %+v after %+v", joined, made)
+	}
+	second.run("", "config", "set", "kept-copy-max-age", "7d", "kept-copy-max-bytes", "8GiB", "--timeout", "1d")
+	nodetest.WantText(t, second.run("", "config", "get", "kept-*"), "168h", "8gb")
+	other.run("NOPERM", "config", "set", "timeout", "1h", "--addr", "redis://:my%20%23pass@"+second.addr)
+	other.run("percent-encoded", "info", "--addr", "redis://:my/pass@"+second.addr)
+	first.run("NOAUTH", "nodes", "--addr", second.addr) // the local password goes to no other address
+
+	// Reruns start the node, and change nothing.
+	second.stop()
+	second.setUp("", "b", "join", made.Token)
+	first.setUp("with another --site", "a", "init", "--site", "west")
+	if again := first.setUp("", "a", "init"); again.Cluster != made.Cluster || again.Token == made.Token ||
+		files != nodetest.ReadFile(t, first.path)+nodetest.ReadFile(t, first.file("admin-password"))+nodetest.ReadFile(t, first.file("data/secret")) {
+		t.Errorf("got %+v after %+v, or changed files", again, made)
+	}
+
+	// A member keeps its cluster, even after it has lost its directory.
+	other.setUp("", "c", "init")
+	other.setUp("the token is for cluster "+made.Cluster, "c", "join", made.Token)
+	other.stop()
+	nodetest.Must(t, os.RemoveAll(other.file("data")))
+	other.setUp("belongs to an existing cluster", "c", "init")
+	time.Sleep(time.Until(expired)) // the token's lifetime is real time
+	other.setUp("expired", "c", "join", expiring)
+	other.setUp("", "c", "join", made.Token, "--site", "east")
+	other.stop()
+	nodetest.Must(t, os.RemoveAll(other.file("data")))
+	other.setUp("belongs to an existing cluster", "c", "init")
+	other.setUp("", "c", "join", made.Token, "--site", "east")
+
+	own := newInstallation(t)
+	nodetest.Must(t, os.MkdirAll(filepath.Dir(own.path), 0o700))
+	nodetest.Must(t, os.WriteFile(own.path, []byte("\ufeffzone a\r\n"), 0o600))
+	own.setUp("has your own options", "d", "init")
+}

@@ -1,0 +1,69 @@
+package topology
+
+import (
+	"math"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Nodes of all versions must be able to parse a stored value. Further units are therefore converted before a command is proposed.
+
+// SizeUnits and DurationUnits name the valid units in error messages.
+const (
+	SizeUnits     = "such as 4096, 64kb, 8gb or 1tb; KiB, MiB, GiB and TiB also work"
+	DurationUnits = "such as 500ms, 30s, 5m, 12h or 7d"
+)
+
+var (
+	sizeText = regexp.MustCompile(`^(\d+(?:\.\d+)?) ?(?:([kmgt])(i?b|i)?|b)$`)
+	dayText  = regexp.MustCompile(`^(\d+(?:\.\d+)?)([dw])(.*)$`)
+)
+
+// NormalSize converts a size such as 8GiB, 1.5gb or 1tb to a form that ParseBytes accepts. It returns other text unchanged.
+func NormalSize(text string) string {
+	m := sizeText.FindStringSubmatch(strings.ToLower(text))
+	if _, ok := ParseBytes(text); ok || m == nil {
+		return text
+	}
+	size, _ := strconv.ParseFloat(m[1], 64)
+	base := 1024.0
+	if m[3] == "" {
+		base = 1000 // as in redis.conf
+	}
+	if m[2] != "" {
+		size *= math.Pow(base, float64(1+strings.Index("kmgt", m[2])))
+	}
+	if size > 1<<62 {
+		return text
+	}
+	return formatBytes(int64(size))
+}
+
+// NormalDuration converts a duration such as 7d, 2w or 1D12H to a form that time.ParseDuration accepts. It returns other text unchanged.
+func NormalDuration(text string) string {
+	lower := strings.ReplaceAll(strings.ToLower(text), " ", "")
+	if m := dayText.FindStringSubmatch(lower); m != nil {
+		days, _ := strconv.ParseFloat(m[1], 64)
+		if m[2] == "w" {
+			days *= 7
+		}
+		lower = strconv.FormatFloat(24*days, 'f', -1, 64) + "h" + m[3]
+	}
+	if _, err := time.ParseDuration(lower); err != nil {
+		return text
+	}
+	return lower
+}
+
+// Normal converts the units of a value, as NormalSize and NormalDuration do.
+func (d Setting) Normal(value string) string {
+	switch d.Kind {
+	case KindBytes:
+		return NormalSize(value)
+	case KindDuration:
+		return NormalDuration(value)
+	}
+	return value
+}
