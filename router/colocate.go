@@ -173,16 +173,19 @@ func (c *colocator) wait(s *session) error {
 	return nil
 }
 
-// detect asks for the rule of a script that uses undeclared keys. Without one, the script is recorded, as with colocate suggest.
-func (c *colocator) detect(d affinity.Demand, use affinity.Use) {
+// detect asks for the rule of a script that uses undeclared keys. If that is refused, it records the script, as with
+// colocate suggest, and returns false.
+func (c *colocator) detect(d affinity.Demand, use affinity.Use) bool {
 	next := &ruleCall{demand: d, script: use}
 	switch reason := c.request(next); {
 	case errors.Is(reason, affinity.ErrPlaced) && use.Slot(c.l.table.Placement) != everySlot: // it has its rule by now
 	case reason != nil, len(c.detected) >= maxDetections:
 		c.l.r.affinities.Observe(use)
+		return false
 	case c.call != next && !c.pending(use.Script):
 		c.detected = append(c.detected, next)
 	}
+	return true
 }
 
 // pending reports whether a script is waiting for its rule.

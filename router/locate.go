@@ -15,6 +15,8 @@ import (
 	"codis/router/command"
 )
 
+var errNoDatabase = errors.New("ERR DB index is out of range")
+
 var errWholeDatabase = errors.New("CROSSSLOT This command needs the whole database on one server: use a single group")
 
 // locator finds the slots of a loop's requests, and records those that span slots.
@@ -70,6 +72,8 @@ func (lc *locator) admit(s *session, r *affinity.Request) (int, error) {
 	refusal := r.Cmd.Check(r.Args, func(key []byte) int { return p.Slot(db, key) })
 	if len(r.Keys) == 0 {
 		refusal = errWholeDatabase
+	} else if to, at := r.Cmd.Destination(r.Args); at > 0 && to >= lc.l.table.Databases && !lc.l.table.OneGroup {
+		return slot, errNoDatabase
 	}
 	return slot, lc.span(s, affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(make([]affinity.Key, 0, 16))}, cmp.Or(refusal, errCrossSlot))
 }

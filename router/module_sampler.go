@@ -33,7 +33,7 @@ func (sa *scriptSampler) sampleModule(s *session, b *backend, r *affinity.Reques
 	}
 	run, db, exists := affinity.NewScriptRun(l.table.Placement, r), r.DB, command.Lookup([]byte("exists"))
 	var own string
-	finish := sa.finisher(s, r.Cmd)
+	finish := sa.finisher(s, r)
 	for i, name := range names {
 		name = bytes.Clone(name)
 		b.request(resp.AppendCommand(nil, []byte("TYPE"), name), func(reply []byte) {

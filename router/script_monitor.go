@@ -114,7 +114,7 @@ func (sa *scriptSampler) monitor(s *session, srv *server, r *affinity.Request, s
 	l, script, size := sa.l, r.Script(), callSize(r)
 	if step := "monitor " + script.Name; size <= maxMonitoredBytes && schedule.quickBytes >= 0 && !s.hasDone(step) {
 		resume, name, quick := s.awaitStep(step), string(r.Args[1]), size <= schedule.quickBytes
-		finish := sa.finisher(s, r.Cmd)
+		finish := sa.finisher(s, r)
 		l.r.spawn(func(ctx context.Context) {
 			waiting, start := context.WithTimeout(ctx, monitorDelay)
 			defer start()

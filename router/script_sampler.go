@@ -47,6 +47,11 @@ type scriptSampler struct {
 	probes     map[probeKey]*scripts.Probe
 	probeBytes int
 	catalog    *command.Catalog
+	// suspects holds the number of calls that are still to be rehearsed regardless of the schedule, by scriptID.
+	suspects map[uint64]int
+	// libraries is valid until librariesUntil.
+	libraries      scripts.Libraries
+	librariesUntil int64
 }
 
 type probeKey struct {
@@ -93,20 +98,34 @@ func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *
 
 // due reports whether a call should be sampled.
 func (sa *scriptSampler) due(r *affinity.Request, schedule *sampleSchedule) bool {
-	_, whole := sa.l.table.Placement.DatabaseSlot(r.DB)
-	return sa.l.now >= schedule.next && !sa.isConfined(r, schedule) && (!whole || schedule.selects)
+	return sa.l.now >= schedule.next && !sa.placesAll(r, schedule)
 }
 
+// placesAll reports whether a call is known to stay in its slot.
+func (sa *scriptSampler) placesAll(r *affinity.Request, schedule *sampleSchedule) bool {
+	_, whole := sa.l.table.Placement.DatabaseSlot(r.DB)
+	return sa.isConfined(r, schedule) || whole && !schedule.selects
+}
+
+// scriptID identifies the script or function of a call, in its database.
+func scriptID(r *affinity.Request) uint64 { return maphash.Bytes(sampleSeed, r.Args[1]) + uint64(r.DB) }
+
 // scheduleOf returns a call's sampling schedule. Calls are scheduled separately by argument count, which often selects a branch of
-// the script, and by whether an argument has a hash tag, since a key built from it has a different slot.
+// the script, and by whether an argument has a hash tag, since a key built from it has a different slot. For the same reason, they are
+// scheduled by the rule of their first key.
 func (sa *scriptSampler) scheduleOf(r *affinity.Request, script []byte) *sampleSchedule {
 	id := maphash.Bytes(sampleSeed, script) + uint64(r.DB<<8+min(len(r.Args), 32))
 	if r.Cmd.RunsScript() && slices.ContainsFunc(r.Args[3+len(r.Keys):], looksTagged) {
 		id = ^id
 	}
+	if p := sa.l.table.Placement; p != nil && len(r.Keys) > 0 {
+		if _, rule := p.Locate(r.DB, r.Args[r.Keys[0]]); rule != nil {
+			id += uint64(1+rule.Slot) << 32
+		}
+	}
 	if sa.schedules[id] == nil {
 		if sa.schedules == nil || len(sa.schedules) >= maxSampledScripts {
-			sa.schedules = map[uint64]*sampleSchedule{}
+			sa.schedules, sa.suspects = map[uint64]*sampleSchedule{}, map[uint64]int{}
 		}
 		sa.schedules[id] = new(sampleSchedule)
 	}
@@ -179,7 +198,12 @@ func (sa *scriptSampler) probeOf(key probeKey, text []byte) *scripts.Probe {
 	if probe := sa.probes[key]; probe != nil && known == sa.catalog {
 		return probe
 	}
-	probe := scripts.NewProbe(text, key.compiled, known)
+	var probe *scripts.Probe
+	if key.compiled == rehearsed {
+		probe = scripts.NewRehearsal(text, known)
+	} else {
+		probe = scripts.NewProbe(text, key.compiled, known)
+	}
 	if sa.probeBytes += probe.Size(); sa.probes == nil || known != sa.catalog || sa.probeBytes > maxCachedProbeBytes {
 		sa.probes, sa.probeBytes, sa.catalog = map[probeKey]*scripts.Probe{}, probe.Size(), known
 	}
@@ -227,7 +251,7 @@ func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, sche
 	if schedule.taken > 1 { // cache the script as EVAL would; skip the first call, since it may be a one-off and loaded scripts are never evicted
 		l.scripts.ensureLoaded(b, []byte(script.Name))
 	}
-	null, finish := s.protocol.AppendAs(nil, resp.AppendNull(nil)), sa.finisher(s, r.Cmd)
+	null, finish := s.protocol.AppendAs(nil, resp.AppendNull(nil)), sa.finisher(s, r)
 	return &rewrite{load, frame, func(reply []byte) []byte {
 		reply, report := probe.Unwrap(reply, null)
 		if report != nil {

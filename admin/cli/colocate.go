@@ -33,7 +33,7 @@ func ruleTable(rules []admin.Rule) [][]string {
 		}
 		origin := "an operator"
 		if r.Automatic {
-			origin = fmt.Sprintf("automatic: %s from %s", r.Command, r.Client)
+			origin = strings.TrimSuffix(fmt.Sprintf("automatic: %s from %s", r.Command, r.Client), " from ")
 		}
 		table = append(table, []string{r.Name, cmp.Or(optional(r.DB), "all"), fmt.Sprint(r.Slot), optional(r.Group), r.State,
 			optional(r.Keys), size(r.Bytes), strings.Join(prefixes, " "), origin})

@@ -23,6 +23,8 @@ type Automatic struct {
 	Requests int `json:"requests"`
 	// Undeclared is set if that request was a script with undeclared keys, which it may have stranded in other groups.
 	Undeclared bool `json:"undeclared,omitempty"`
+	// Shape describes that request's first key without its first segment.
+	Shape string `json:"shape,omitempty"`
 	// Family holds the prefixes that would cover similar requests too. The empty prefix stands for the whole database.
 	Family []string `json:"family,omitempty"`
 }

@@ -18,6 +18,8 @@ type Demand struct {
 	Script bool `json:"script,omitempty"`
 	// Undeclared is set if it is known to.
 	Undeclared bool `json:"undeclared,omitempty"`
+	// Shape is what follows the first segment of the first key, up to an ID. It is empty if that is only delimiters.
+	Shape string `json:"shape,omitempty"`
 	// Waiting counts other requests of the family that have no rule yet.
 	Waiting int `json:"waiting,omitempty"`
 	Origin
@@ -57,10 +59,14 @@ func (r Reach) clip(prefixes []topology.KeyPrefix) (within []topology.KeyPrefix)
 // NewDemand returns the demand for a use. It does not retain the key names.
 func NewDemand(u Use, origin Origin) Demand {
 	d := Demand{Origin: origin, Family: Record(nil).With(u)[0].Keys, Open: u.Kind == topology.AffinityScript, Undeclared: u.Kind == topology.AffinityScript}
+	first := stem(printable(topology.HashTag(u.Keys[0].Name)))
+	if shape := first[len(firstSegment(first)):]; strings.TrimFunc(shape, isDelimiter) != "" {
+		d.Shape = shape
+	}
 	for _, key := range u.Keys {
 		tag := topology.HashTag(key.Name)
 		p := topology.KeyPrefix{DB: key.DB, Prefix: printable(tag)}
-		if len(tag) == 0 {
+		if len(tag) == 0 || len(tag) < len(key.Name) && !origin.Reach.includes(string(tag)) { // others' keys may share the tag
 			d.Open = true
 		} else if len(p.Prefix) == len(tag) {
 			p.Prefix += topology.Exact

@@ -12,8 +12,9 @@ import (
 const (
 	// narrowRequests is the number of similar requests that get rules for exactly their keys. The next one gets their family.
 	narrowRequests = 2
-	// manyUnqualified is the number of requests for keys without a namespace after which the next one gets its database.
-	manyUnqualified = 8
+	// manyAlike is the number of requests after which the next one gets its database, if their keys have no namespace, or differ only in
+	// their first segment, which then is a name.
+	manyAlike = 8
 )
 
 var (
@@ -92,17 +93,20 @@ func (d Demand) prefixes(s *topology.State) ([]topology.KeyPrefix, error) {
 func (d Demand) widen(s *topology.State) (family []topology.KeyPrefix, earlier int) {
 	var record Record
 	var requests []int
-	unqualified := 0
+	unqualified, shaped := 0, 0
 	for _, r := range s.Rules {
 		if keys := familyOf(r); keys != nil && hasDatabase(keys) == hasDatabase(d.Family) {
 			record, requests = append(record, topology.Affinity{Keys: keys}), append(requests, r.Auto.Requests)
 			if keys[0].DB == d.Family[0].DB && (Suggestion{keys: keys}).unqualified() {
 				unqualified += r.Auto.Requests
 			}
+			if keys[0].DB == d.Family[0].DB && d.Shape != "" && r.Auto.Shape == d.Shape {
+				shaped++
+			}
 		}
 	}
-	if unqualified >= manyUnqualified && !spansDatabases(d.Family) && (Suggestion{keys: d.Family}).unqualified() {
-		return []topology.KeyPrefix{{DB: d.Family[0].DB}}, unqualified
+	if !spansDatabases(d.Family) && (shaped >= manyAlike || unqualified >= manyAlike && (Suggestion{keys: d.Family}).unqualified()) {
+		return []topology.KeyPrefix{{DB: d.Family[0].DB}}, manyAlike
 	}
 	merged := Record(nil).Merge(append(slices.Clone(record), topology.Affinity{Keys: d.Family}))
 	family = merged[slices.IndexFunc(merged, func(a topology.Affinity) bool { return coversAll(a.Keys, d.Family) })].Keys
@@ -124,7 +128,7 @@ func (d Demand) mayReplace(r topology.Rule) bool {
 // merge returns one rule for prefixes of one database and for the rules that they overlap.
 func (d Demand) merge(s *topology.State, keys []topology.KeyPrefix) (rule topology.Rule, replaced []topology.Rule, _ error) {
 	db, all := keys[0].DB, slices.Clone(keys)
-	auto := &topology.Automatic{Command: d.Command, Client: d.Client, Requests: 1, Undeclared: d.Undeclared}
+	auto := &topology.Automatic{Command: d.Command, Client: d.Client, Requests: 1, Undeclared: d.Undeclared, Shape: d.Shape}
 	family := slices.DeleteFunc(slices.Clone(d.Family), func(p topology.KeyPrefix) bool { return p.DB != db })
 	for _, old := range s.Rules {
 		switch {
@@ -173,7 +177,7 @@ func (d Demand) checkLimits(s *topology.State, rule topology.Rule, replaced []to
 		}) || len(f.Prefixes) > 0 && slices.ContainsFunc(d.Keys, func(k topology.KeyPrefix) bool {
 			return covers(keys, k.DB, k.Prefix) && !coveredBy(s.Rules, k.DB, k.Prefix)
 		}) {
-			return fmt.Errorf("an operator has deleted rule %s", f.Name)
+			return fmt.Errorf("an operator has deleted rule %s, or cancelled its job", f.Name)
 		}
 	}
 	rules, prefixes := 1-len(replaced), len(rule.Prefixes)

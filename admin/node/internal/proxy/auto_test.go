@@ -122,6 +122,7 @@ func TestAutomaticRulesStartNarrow(t *testing.T) {
 	a.want("RPUSH in x; BLMOVE in out LEFT LEFT 0", "x")
 	a.want("RPUSH ids 1 2; MSET weight_1 9 weight_2 8; SORT ids BY weight_* LIMIT 0 1", "2")
 	a.want("SET user:moved 7; MOVE user:moved 1; SELECT 1; GET user:moved", "7")
+	a.want("MOVE user:count 99", "DB index is out of range")
 	a.want("SELECT 2; SET a 1; SET b 1; MULTI; DBSIZE; EXEC", "2")
 	a.await("the last job", func(s *topology.State) bool { _, running := s.RuleJob(); return !running })
 	if left := a.do("CODIS.COLOCATE SUGGEST") + a.do("CODIS.FSCK"); strings.Trim(left, "[]") != "" {
@@ -161,15 +162,15 @@ func TestScriptsGetTheirRulesBeforeTheyRun(t *testing.T) {
 		}
 	}
 
-	// A function cannot be rehearsed, so its rule follows its first call.
-	nodetest.Do(t, a.addr, "FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('hit', function(k) return redis.call('incr', k[1]..':hits') end)")
-	hits := ""
-	a.await("the function's rule", func(s *topology.State) bool {
-		hits = a.do("FCALL hit 1 page")
-		_, running := s.RuleJob()
-		return !running && s.Placement().Covering(0, []byte("page:hits")) != nil
-	})
-	a.want("GET page:hits", hits)
+	// A rule for one family of keys does not end the checks for others.
+	const count = "EVAL return(redis.call('incr',KEYS[1]..':n')) 1 "
+	a.want("MSET red:n 100 green:n 100 blue:n 100 pink:n 100" + strings.Repeat("; "+count+"red", 300))
+	a.want(count+"green; "+count+"blue; "+count+"pink; MGET red:n green:n blue:n pink:n", "400 101 101 101")
+
+	a.fill("balance:", 6, "100")
+	nodetest.Do(t, a.addr, "FUNCTION", "LOAD", "#!lua name=lib\nlocal function pay() local sum = 0 for i = 0, 5 do sum = sum + redis.call('incrby', 'balance:'..i, 5) end return sum end\n"+
+		"redis.register_function{function_name='pay', callback=pay}")
+	a.want("HELLO 3; FCALL pay 1 account:1", "630")
 }
 
 func TestWatchSurvivesItsRule(t *testing.T) {

@@ -40,7 +40,7 @@ export function rulesCard(epoch) {
       { label: "Name", cell: (r) => r.name },
       { label: "Database", cell: (r) => String(r.db ?? "all") },
       { label: "Prefixes", wide: true, cell: (r) => (r.prefixes.length > 0 ? h("code", {}, r.prefixes.join(" ")) : "all keys") },
-      { label: "Added by", wide: true, cell: (r) => (r.automatic ? `automatic: ${r.command} from ${r.client}` : "an operator") },
+      { label: "Added by", wide: true, cell: (r) => (r.automatic ? `automatic: ${[r.command, r.client].filter(Boolean).join(" from ")}` : "an operator") },
       { label: "Slot", numeric: true, cell: (r) => String(r.slot) },
       { label: "Group", cell: (r) => groupChip(r.group) },
       { label: "Keys", numeric: true, cell: (r) => count(r.keys) },
