@@ -98,6 +98,7 @@ func run(ctx context.Context, args []string) error {
 			fmt.Printf("%-12s %s\n", w.name, w.title)
 		}
 		fmt.Printf("%-12s %s\n", idleName, idleTitle(o.idle))
+		fmt.Printf("%-12s %s\n", batchingName, batchingTitle)
 		fmt.Printf("%-12s %s\n", hotName, hotTitle)
 		fmt.Printf("%-12s %s\n", lightName, lightTitle)
 		for _, w := range controlWorkloads {
@@ -136,6 +137,11 @@ func run(ctx context.Context, args []string) error {
 			if err := b.measure(ctx, w, &r); err != nil {
 				return fmt.Errorf("%s: %w", w.name, err)
 			}
+		}
+	}
+	if o.wants(batchingName) && slices.Contains(o.proxyList(), codis) {
+		if err := b.measureBatching(ctx, &r); err != nil {
+			return fmt.Errorf("%s: %w", batchingName, err)
 		}
 	}
 	if o.wants(hotName) {

@@ -25,16 +25,29 @@ type sample struct {
 	seen     float64 // fraction of reads that reached the server (hot-key workload only)
 }
 
-// measure runs all rounds of a workload. The order of the targets rotates each round, so that a brief disturbance does not always
-// hit the same target.
+// measure runs a workload against every target that supports it.
 func (b *bench) measure(ctx context.Context, w workload, r *report) error {
 	targets := slices.DeleteFunc(slices.Clone(b.targets), func(t target) bool { return !w.supports(t) })
+	samples, err := b.sampleRounds(ctx, w, targets)
+	if err != nil {
+		return err
+	}
+	r.add(w, samples)
+	if i := slices.IndexFunc(targets, func(t target) bool { return t.name == codis }); i >= 0 && w.exchange == nil {
+		return b.profile(ctx, w, targets[i])
+	}
+	return nil
+}
+
+// sampleRounds preloads the keys, runs all rounds of a workload, and returns the samples by target name. The order of the targets
+// rotates each round, so that a brief disturbance does not always hit the same target.
+func (b *bench) sampleRounds(ctx context.Context, w workload, targets []target) (map[string][]sample, error) {
 	for _, t := range targets {
 		if w.exchange != nil || t.name == constant {
 			continue // no keys to preload
 		}
 		if out, err := b.redisBenchmark(ctx, t, w.fill()...).CombinedOutput(); err != nil {
-			return fmt.Errorf("fill through %s: %w: %s", t.name, err, out)
+			return nil, fmt.Errorf("fill through %s: %w: %s", t.name, err, out)
 		}
 	}
 	samples := map[string][]sample{}
@@ -43,18 +56,14 @@ func (b *bench) measure(ctx context.Context, w workload, r *report) error {
 			t := targets[(i+round)%len(targets)]
 			s, err := b.round(ctx, w, t)
 			if err != nil {
-				return fmt.Errorf("%s: %w", t.name, err)
+				return nil, fmt.Errorf("%s: %w", t.name, err)
 			}
 			samples[t.name] = append(samples[t.name], s)
 			fmt.Fprintf(os.Stderr, "%-8s round %d  %-9s  %8.0f ops/s  %6.2f us CPU/op  p99 %.3f ms\n",
 				w.name, round+1, t.name, s.ops, s.cpu, s.p99)
 		}
 	}
-	r.add(w, samples)
-	if i := slices.IndexFunc(targets, func(t target) bool { return t.name == codis }); i >= 0 && w.exchange == nil {
-		return b.profile(ctx, w, targets[i])
-	}
-	return nil
+	return samples, nil
 }
 
 func (b *bench) round(ctx context.Context, w workload, t target) (s sample, err error) {
