@@ -75,7 +75,7 @@ func waitGone(tb testing.TB, pids []int) {
 
 // freeBase reserves the client, peer, HTTP and server ports of a demo, and returns the first client port.
 func freeBase(tb testing.TB) int {
-	return resptest.FreePort(tb, 1, 2, 3, 100, 101, 102, 103, 10000, 10001, 10002, 10003, 20000, 20001, 20002, 20003)
+	return resptest.FreePort(tb, 1, 2, 3, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 10000, 10001, 10002, 10003, 20000, 20001, 20002, 20003)
 }
 
 // TestDemoWithTwoSites runs every command that the demo suggests.
@@ -84,7 +84,7 @@ func TestDemoWithTwoSites(t *testing.T) {
 	resptest.Needs(t, 6, 2)
 	nodetest.WantExit(t, 2, "--sites 3: must be 1 or 2", "demo", "--sites", "3")
 	nodetest.WantExit(t, 2, "needs managed servers", "demo", "--sites", "2", "--nodes", "1")
-	base := resptest.FreePort(t, 1, 2, 3, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 10000, 10001, 10002, 10003, 20000, 20001, 20002, 20003)
+	base := freeBase(t)
 	d := startDemo(t, "--sites", "2", "--nodes", "2", "--groups", "1", "--port", strconv.Itoa(base))
 	nodes := d.waitReady(t)
 	d.Await("site promote east")
@@ -105,6 +105,7 @@ func TestDemoWithTwoSites(t *testing.T) {
 	}
 }
 
+// TestDemo also follows the tutorial, which saves starting another cluster.
 func TestDemo(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
 		resptest.Unavailable(t, "no /proc to find the children in")
@@ -153,6 +154,9 @@ func TestDemo(t *testing.T) {
 		t.Errorf("the second time: got nodes %q, want %q", again, nodes)
 	}
 	nodetest.WantGet(t, nodes[1], "greeting", "written after a crash")
+	nodetest.Retry(t, nodes[1], "DEL", "greeting")
+	demoServers(t, nodes[0]) // the tutorial starts with replicas in sync
+	t.Run("tutorial", func(t *testing.T) { followTutorial(t, nodes) })
 	pids = append(d.children(t), demoServers(t, nodes[0])...)
 	d.Kill()
 	waitGone(t, pids)
