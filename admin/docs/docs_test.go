@@ -47,7 +47,7 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// TestClients compares the documented libraries with those of `make clients`, which checks their commands.
+// TestClients compares the documented libraries with those that `make clients` runs.
 func TestClients(t *testing.T) {
 	t.Parallel()
 	runner := resptest.ReadFile(t, filepath.Join("..", "..", "testdata", "clients", "run.py"))
@@ -62,7 +62,7 @@ func TestClients(t *testing.T) {
 	}
 	i := slices.IndexFunc(Pages(), func(p Page) bool { return p.Name == "clients" })
 	_, section, _ := strings.Cut(strings.ToLower(Pages()[i].Text), "## libraries")
-	if listed, run := names("(?m)^\\| ([a-z]+).*`codis", section), names(`"apps/([a-z]+)`, string(runner)); !slices.Equal(listed, run) {
+	if listed, run := names(`(?m)^\| ([a-z]+)[^|]*\| (?:\d|only a model)`, section), names(`"apps/([a-z]+)`, string(runner)); !slices.Equal(listed, run) {
 		t.Errorf("the table lists %v, but make clients runs %v", listed, run)
 	}
 	for _, name := range names(`"([a-z-]+?)(?:-model)?": \(`, string(runner)) {

@@ -159,7 +159,7 @@ func (w *world) members(g topology.Group) (list []*server) {
 // those that no migration has brought, that durability-replicas does not protect, and that no healthy server has.
 func (w *world) promoted(g topology.Group, p topology.Promotion) {
 	forced, from := p.Force || strings.HasPrefix(p.Who, operatorName), w.processes[p.FromRunID]
-	overwritten := w.External && g.Rollback != nil // external.md: the restart guard may have been saved to a file
+	overwritten := w.External && g.Rollback != nil // exceptions.md: the restart guard may have been saved to a file
 	if p.Kind == topology.PromotionSwitchover || p.Kind == topology.PromotionReplace && !forced && !overwritten {
 		return
 	}
