@@ -139,10 +139,11 @@ func (o *Ops) serveDemand(ctx context.Context, d affinity.Demand) error {
 	}
 }
 
-// inEffect reports whether a running job has already moved the keys of a demand, and only has to delete them on their source.
+// inEffect reports whether a running job has already moved the keys of a demand, and only has to delete them on their source. A
+// database rule must finish, because DBSIZE in a transaction would count the job's own keys.
 func inEffect(s *topology.State, d affinity.Demand) bool {
 	j, adding := s.AutomaticJob()
-	if r, _ := s.Rule(j.Rule); !adding || len(r.Except) > 0 || j.State != topology.JobRunning {
+	if r, _ := s.Rule(j.Rule); !adding || len(r.Except) > 0 || len(r.Prefixes) == 0 || j.State != topology.JobRunning {
 		return false
 	}
 	step, err := affinity.Plan(s, s.Placement(), d)

@@ -23,12 +23,12 @@ type auto struct {
 	servers []*resptest.Server
 }
 
-func newAuto(t *testing.T, nodes, groups int) *auto {
+func newAuto(t *testing.T, nodes, groups int, serverArgs ...string) *auto {
 	t.Parallel()
 	a := &auto{t: t}
 	var addrs [][]string
 	for range groups {
-		a.servers = append(a.servers, resptest.StartRedis(t))
+		a.servers = append(a.servers, resptest.StartRedis(t, serverArgs...))
 		addrs = append(addrs, []string{a.servers[len(addrs)].Addr})
 	}
 	a.Cluster = nodetest.NewCluster(t, nodes, addrs...)
@@ -242,12 +242,8 @@ func TestAutomaticRuleOutlastsFailover(t *testing.T) {
 }
 
 func TestAutomaticRulesAreBounded(t *testing.T) {
-	a := newAuto(t, 1, 2)
-	for _, server := range a.servers {
-		server.Do(t, "CONFIG", "SET", "maxmemory", "20mb")
-	}
+	a := newAuto(t, 1, 2, "--maxmemory", "20mb")
 	a.fill("big:", 60, strings.Repeat("v", 100_000))
-	nodetest.WaitText(t, a.addr, "CODIS.JSON CODIS.INFO", `"size_bytes":20971520`)
 	a.want("EVAL return 2 big:1 big:2", "CROSSSLOT", "or run CODIS.COLOCATE ADD big PREFIX big:", "more than 25%", "colocate-max-share")
 	a.want("MULTI; SET a 1; SET b 1; EVAL return 0; EXEC; ACL SETUSER app on >pw ~t:42:* ~odd:*:x +@all role:read", "OK")
 	a.want("AUTH app pw; EVAL return(5) 2 t:42:a t:42:b", "5")
