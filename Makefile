@@ -2,7 +2,7 @@
 VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null)
 STATICCHECK := go run honnef.co/go/tools/cmd/staticcheck@v0.8.2
 TOOLS       := ./testdata/lab ./testdata/lab/launch ./testdata/lab/ledger ./testdata/lab/ports ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/driver ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire \
-	./testdata/metricstest ./testdata/sim ./testdata/sim/model ./testdata/sim/network
+	./testdata/metricstest ./testdata/typecheck ./testdata/sim ./testdata/sim/model ./testdata/sim/network
 PACKAGES    := ./... $(TOOLS)
 # The cluster suites with the slowest first, the ones among them whose deadlines need an idle machine, and the other packages
 # except the simulator.
@@ -53,9 +53,8 @@ install: ## Install bin/codis, its man page and completions under DESTDIR and PR
 	bin/codis completion zsh >"$(SHARE)/zsh/site-functions/_codis"
 	bin/codis completion fish >"$(SHARE)/fish/vendor_completions.d/codis.fish"
 
-cross: ## Compile for the other systems that the manual names, unoptimized for speed
-	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -gcflags='all=-N -l -dwarf=false' -o /dev/null .
-	CGO_ENABLED=0 GOOS=freebsd GOARCH=amd64 go build -gcflags='all=-N -l -dwarf=false' -o /dev/null .
+cross: ## Type-check for the other systems that the manual names
+	go run ./testdata/typecheck darwin/arm64 freebsd/amd64
 
 package: build ## Build a .tar.gz, a .deb and an .rpm in bin/package
 	admin/package/build.sh bin/codis bin/package
@@ -109,7 +108,7 @@ race-build: ## Fill the build cache for the other race targets
 # GOFLAGS applies to the node binary that the test builds. A node that detects a race writes bin/race.PID.
 race-cluster: deps ## Restart race-built nodes under load during a migration
 	rm -f bin/race.*
-	GORACE="log_path='$(CURDIR)/bin/race'" go test -exec 'env GOFLAGS=-race' $(ARGS) -run '^TestRollingRestartDuringMigration$$' ./admin/node/internal/load; \
+	GORACE="log_path='$(CURDIR)/bin/race'" go test -exec 'env "GOFLAGS=-race $(GOFLAGS)"' $(ARGS) -run '^TestRollingRestartDuringMigration$$' ./admin/node/internal/load; \
 		status=$$?; ! cat bin/race.* 2>/dev/null && exit $$status
 
 compat: test-deps ## Run all tests against other server versions: SERVERS="valkey-8.1"
