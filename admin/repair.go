@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -30,7 +31,7 @@ func (r Repair) Validate() error {
 
 // fsckRepair deletes reserved keys left by migrations or by another cluster. On request, it also moves orphans to their owners or
 // deletes them. It fails if a job is unfinished, and stops if one starts. The report lists the findings and the repaired counts.
-func (o *Ops) fsckRepair(ctx context.Context, _ Caller, r Repair) (List[Finding], error) {
+func (o *Ops) fsckRepair(ctx context.Context, who Caller, r Repair) (List[Finding], error) {
 	if !o.repair.TryLock() {
 		return nil, operation.Refuse(topology.CodeBusy, "retry when it has finished", "a repair is already in progress")
 	}
@@ -69,7 +70,26 @@ func (o *Ops) fsckRepair(ctx context.Context, _ Caller, r Repair) (List[Finding]
 		}
 		o.log.Info("fsck repair finished", "kind", string(f.Kind), "group", group, "deleted", repaired, "error", err)
 	}
-	return report, nil
+	return report, o.clearConflicts(ctx, who)
+}
+
+// clearConflicts ends the problem name-conflict for the groups that have no quarantined keys left.
+func (o *Ops) clearConflicts(ctx context.Context, who Caller) error {
+	s := o.cfg.Store.State()
+	conflicted := slices.DeleteFunc(sortedKeys(s.Groups), func(id int) bool { return !s.Groups[id].Conflicts })
+	if len(conflicted) == 0 {
+		return nil
+	}
+	report, found := o.inspectAll(ctx)
+	for _, id := range conflicted {
+		unread := slices.ContainsFunc(report, func(f Finding) bool { return f.Kind == FindUnread && f.group() == id })
+		if f, inspected := found[id]; inspected && !unread && f.Quarantined.Keys == 0 {
+			if err := o.propose(ctx, who, topology.GroupNote{Group: id, Text: "its quarantined keys have been removed", Conflicts: new(false)}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // noJob returns an error if any job is unfinished, because slots could then migrate at any time.

@@ -111,7 +111,7 @@ func (b *batch) execute(ctx context.Context, s *topology.State, unfollowed bool)
 		defer func() {
 			b.claims.close()
 			for i, group := range b.claims.groups {
-				b.noteQuarantined(ctx, group, b.claims.quarantined[i], "also existed in another group")
+				b.noteQuarantined(ctx, group, b.claims.quarantined[i], conflicting)
 			}
 		}()
 		if err := b.quarantineStale(before, s, name); err != nil {

@@ -184,6 +184,8 @@ func quarantine(ctx context.Context, c *pipeline.Conn, db int, names [][]byte) (
 	return count, err
 }
 
+const conflicting = "also existed in another group"
+
 // noteQuarantined adds an entry to the history. why completes the phrase "keys that".
 func (b *batch) noteQuarantined(ctx context.Context, group, count int, why string) {
 	if count == 0 {
@@ -192,6 +194,9 @@ func (b *batch) noteQuarantined(ctx context.Context, group, count int, why strin
 	ctx, cancel := withGrace(ctx)
 	defer cancel()
 	b.c.log.Warn("quarantined orphaned keys", "job", b.job, "group", group, "keys", count, "reason", why)
-	// On an error, CODIS.FSCK still reports the keys.
-	_, _ = b.c.propose(ctx, topology.GroupNote{Group: group, Text: fmt.Sprintf("job %d quarantined %d orphaned keys that %s; see CODIS.FSCK", b.job, count, why)})
+	note := topology.GroupNote{Group: group, Text: fmt.Sprintf("job %d quarantined %d orphaned keys that %s; see CODIS.FSCK", b.job, count, why)}
+	if why == conflicting && b.c.store.State().Format >= topology.AutoRulesFormat {
+		note.Conflicts = new(true)
+	}
+	_, _ = b.c.propose(ctx, note) // on an error, CODIS.FSCK still reports the keys
 }

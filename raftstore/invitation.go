@@ -20,6 +20,9 @@ type Invitation struct {
 	AdminPassword string `json:"admin_password"`
 	// Members holds the client address of each node, by ID.
 	Members map[string]string `json:"members"`
+	// Certificates is set if a member admits only clients with a certificate. OnlyTLS is set if the inviting one admits only TLS.
+	Certificates bool `json:"certificates"`
+	OnlyTLS      bool `json:"-"`
 }
 
 // ClusterAt returns the ID of the cluster that the node at a client address belongs to. It uses only the network settings of cfg.
@@ -53,7 +56,9 @@ func FetchInvitation(ctx context.Context, cfg Config, addr string) (in Invitatio
 	if err != nil {
 		return in, err
 	}
-	return in, json.Unmarshal(reply, &in)
+	in.OnlyTLS = found.client.TLS.On
+	err = json.Unmarshal(reply, &in)
+	return in, err
 }
 
 // serveInvitation is serveRedeem for a reusable token.
@@ -72,7 +77,7 @@ func (s *Store) serveInvitation(ctx context.Context, conn redcon.Conn, args [][]
 		in.Password, in.AdminPassword = s.cfg.Passwords()
 	}
 	for id, n := range s.State().Nodes {
-		in.Members[id] = n.Addr
+		in.Members[id], in.Certificates = n.Addr, in.Certificates || n.Protection.Certificates
 	}
 	return in, nil
 }

@@ -81,6 +81,14 @@ func HasNode(dir string) bool {
 	return id != nil || state.Epoch > 0 || r.has(formerFile) || checkPages(filepath.Join(dir, nodeFile), resetLockTimeout) != nil
 }
 
+// FormerPeers returns the client addresses of the peers of a node that has been reset and not started since, and otherwise nil.
+func FormerPeers(dir string) []string {
+	if r, err := PlanReset(dir); err == nil && r.Archive == "" {
+		return r.Peers
+	}
+	return nil
+}
+
 // learn updates f from a directory's identity and state. A node that has not rejoined since its last reset has an empty state, so
 // its recorded peers are kept.
 func (f *formerNode) learn(id *identity, state *topology.State) {

@@ -57,7 +57,7 @@ func fallbackAddr(preferred, path string) (string, error) {
 // parseNodes parses the value of --addr. Each element is host:port, or a URL as for redis-cli -u. Errors never show a password.
 func parseNodes(list string) (nodes []resp.ClientOptions, _ error) {
 	for addr := range strings.SplitSeq(list, ",") {
-		if addr = strings.TrimSpace(addr); !strings.Contains(list, "://") && !strings.Contains(list, "@") {
+		if addr = strings.TrimSpace(addr); !strings.Contains(addr, "://") && !strings.Contains(addr, "@") {
 			nodes = append(nodes, resp.ClientOptions{Addr: addr})
 			continue
 		}

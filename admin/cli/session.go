@@ -3,6 +3,7 @@ package cli
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -19,6 +20,7 @@ import (
 	"codis/admin"
 	"codis/admin/textfile"
 	"codis/router/resp"
+	"codis/router/secure"
 	"codis/router/usertext"
 )
 
@@ -131,8 +133,11 @@ func (s *session) dial(ctx context.Context) (*resp.Client, error) {
 func (s *session) dialNode(ctx context.Context, addr string) (*resp.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	client, err := resp.Dial(ctx, s.clientOptions(addr))
-	if err != nil {
+	options := s.clientOptions(addr)
+	client, err := resp.Dial(ctx, options)
+	if errors.Is(err, secure.ErrCertificate) { // an unreadable block of the CA file may be the cause
+		return nil, cmp.Or(options.TLS.Check(), err)
+	} else if err != nil {
 		return nil, err
 	}
 	if _, err := client.Do(ctx, "CODIS.PEER"); err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"codis/admin/config"
 	"codis/admin/internal/setup"
+	"codis/admin/textfile"
 	"codis/router/usertext"
 )
 
@@ -38,9 +39,15 @@ func setupCommands() []*ucli.Command {
 		if len(args) != 1 {
 			return setup.Result{}, usagef("expected the token that codis init prints")
 		}
-		token, err := s.secret(args[0])
-		if err != nil {
-			return setup.Result{}, err
+		token := args[0]
+		if token == "-" {
+			raw, err := s.readText(token)
+			if err == nil {
+				token, err = textfile.Decode([]byte(raw))
+			}
+			if err != nil {
+				return setup.Result{}, err
+			}
 		}
 		return setup.Join(ctx, r, token)
 	})}
@@ -118,9 +125,12 @@ func (s *session) printSetup(r setup.Result) error {
 		return s.printJSON(text)
 	}
 	host, port, _ := net.SplitHostPort(r.Addr)
-	client := fmt.Sprintf(`REDISCLI_AUTH=$(sed -n 's/^password //p' %s) redis-cli -h %s -p %s`, usertext.Shell(r.Config), host, port)
+	client := fmt.Sprintf(`REDISCLI_AUTH=$(sed -nE 's/^password ("(.*)"|(.*))$/\2\3/p' %s) redis-cli -h %s -p %s`, usertext.Shell(r.Config), host, port)
 	if r.OnlyTLS {
 		client += " --tls --cacert CA_FILE"
+	}
+	if r.NeedsCertificate {
+		client += " --cert CERT_FILE --key KEY_FILE"
 	}
 	prefix, login := "", "the client password"
 	if r.Config != systemConfig {
@@ -132,7 +142,7 @@ func (s *session) printSetup(r setup.Result) error {
 	text := fmt.Sprintf("Node %s is ready. Nodes in the cluster: %d.\n\nClients connect to %s, with the password in %s:\n  %s\nThe dashboard is at %s, with %s.\n",
 		r.Node, r.Nodes, r.Addr, r.Config, client, r.Dashboard, login)
 	if r.Token != "" {
-		text += "\nOn each other machine, run this within an hour. It grants full access, so keep it secret:\n  codis join " + usertext.Shell(r.Token) + "\n"
+		text += "\nOn each other machine, run this within an hour. It grants full access, so keep it secret:\n  codis join " + usertext.Shell(append([]string{r.Token}, r.TLSFlags...)...) + "\n"
 	}
 	if r.Groups == 0 {
 		text += "\nWhen all machines have joined, create the groups:\n  " + prefix + "codis scale --groups 3 --replicas 1\n"

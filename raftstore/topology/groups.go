@@ -315,17 +315,30 @@ func checkCredentials(auth *Credentials) *Error {
 	return checkFields(field{"user", auth.User})
 }
 
-// GroupNote adds an entry about a group to the history without otherwise changing the state.
+// GroupNote adds an entry about a group to the history.
 type GroupNote struct {
 	Group int    `json:"group"`
 	Text  string `json:"text"`
+	// Conflicts, if not nil, replaces Group.Conflicts.
+	Conflicts *bool `json:"conflicts,omitempty"`
 }
 
 func (b GroupNote) typeName() string { return "group-note" }
 
+func (b GroupNote) since() Format {
+	if b.Conflicts != nil {
+		return AutoRulesFormat
+	}
+	return oldestFormat
+}
+
 func (b GroupNote) describe(*State) string { return fmt.Sprintf("group %d: %s", b.Group, b.Text) }
 
 func (b GroupNote) apply(s *State, c Command, _ uint64) *Error {
-	_, err := s.group(b.Group, c)
+	g, err := s.group(b.Group, c)
+	if err == nil && b.Conflicts != nil {
+		g.Conflicts = *b.Conflicts
+		s.Groups[g.ID] = g
+	}
 	return err
 }

@@ -110,6 +110,8 @@ type Group struct {
 	Received uint64 `json:"received,omitempty"`
 	// Rollback is the last detected loss of writes after a restart. It is cleared when an operator acknowledges it.
 	Rollback *Rollback `json:"rollback,omitempty"`
+	// Conflicts is set from when a rule job has quarantined keys whose names exist in another group, until they are deleted.
+	Conflicts bool `json:"conflicts,omitempty"`
 	// Identity lists exceptions to the check of the group's data label (see State.Label). It is nil until the leader starts to
 	// label the data.
 	Identity *Identity `json:"identity,omitempty"`

@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"math"
 	"regexp"
 	"strconv"
@@ -49,7 +50,14 @@ func NormalDuration(text string) string {
 		if m[2] == "w" {
 			days *= 7
 		}
-		lower = strconv.FormatFloat(24*days, 'f', -1, 64) + "h" + m[3]
+		rest, err := time.ParseDuration(cmp.Or(m[3], "0"))
+		if err != nil || rest < 0 {
+			return text
+		}
+		lower = strconv.FormatFloat(24*days+float64(rest/time.Hour), 'f', -1, 64) + "h"
+		if rest %= time.Hour; rest > 0 {
+			lower += rest.String()
+		}
 	}
 	if _, err := time.ParseDuration(lower); err != nil {
 		return text

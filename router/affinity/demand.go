@@ -40,6 +40,11 @@ func (r Reach) includes(prefix string) bool {
 	return r == nil || slices.ContainsFunc(r, func(own string) bool { return strings.HasPrefix(prefix, own) })
 }
 
+// ownsTag reports whether a hash tag is within the reach, or is spelled out in it. Otherwise the keys of others may have that tag.
+func (r Reach) ownsTag(tag []byte) bool {
+	return r.includes(string(tag)) || slices.ContainsFunc(r, func(own string) bool { return strings.Contains(own, "{"+string(tag)+"}") })
+}
+
 // clip returns the parts of the prefixes that are within the reach.
 func (r Reach) clip(prefixes []topology.KeyPrefix) (within []topology.KeyPrefix) {
 	for _, p := range prefixes {
@@ -66,7 +71,7 @@ func NewDemand(u Use, origin Origin) Demand {
 	for _, key := range u.Keys {
 		tag := topology.HashTag(key.Name)
 		p := topology.KeyPrefix{DB: key.DB, Prefix: printable(tag)}
-		if len(tag) == 0 || len(tag) < len(key.Name) && !origin.Reach.includes(string(tag)) { // others' keys may share the tag
+		if len(tag) == 0 || len(tag) < len(key.Name) && !origin.Reach.ownsTag(tag) {
 			d.Open = true
 		} else if len(p.Prefix) == len(tag) {
 			p.Prefix += topology.Exact

@@ -103,6 +103,7 @@ func TestPlan(t *testing.T) {
 		{"names converge", "keys a:in a:out, keys b:in b:out, keys c:in c:out, keys d:in d:out, keys e:in e:out, keys f:in f:out, keys g:in g:out, keys h:in h:out, keys i:in i:out", "*"},
 		{"namespaces do not", "script a:1 a:2, script b:1 b:2, script c:1 c:2, script d:1 d:2, script e:1 e:2, script f:1 f:2, script g:1 g:2, script h:1 h:2, script i:1 i:2", "a: | b: | c: | d: | e: | f: | g: | h: | i:"},
 		{"a tag beyond the user's patterns is refused", "user t:, keys t:{x} t:{y} !key patterns, keys t:{t:x} t:{t:y}", "t:x{} t:y{}"},
+		{"a tag in the user's patterns is allowed", "user t:{x} {y}, keys t:{x}1 {y}2", "x{} y{}"},
 		{"a tag stands for its keys", "keys x{a}y {b}", "a{} b{}"},
 		{"a script gets its family", "script q:1 q:2", "q:"},
 		{"a script does not start with a database", "script 1 2", "1{} 2{}"},

@@ -167,7 +167,7 @@ func (m *machine) complete(ctx context.Context, address func() (net.IP, error)) 
 		}
 	}
 	if _, err := supervisor.FindBinary(ctx, cfg.Servers.Executable); err != nil && cfg.Servers.Count > 0 {
-		return fmt.Errorf("%w; install Redis or Valkey, or pass --servers 0 for a node without servers", err)
+		return fmt.Errorf("%w, or --servers 0 for a node without servers", err)
 	}
 	return nil
 }

@@ -5,12 +5,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
+	"strings"
 	"time"
 
 	"codis/admin"
 	"codis/admin/config"
 	"codis/router/resp"
+	"codis/router/secure"
 )
 
 const (
@@ -25,14 +28,17 @@ type Result struct {
 	Nodes   int    `json:"nodes"`
 	Groups  int    `json:"groups"`
 	// Addr is the client address, which needs TLS if OnlyTLS is set.
-	Addr      string `json:"addr"`
-	OnlyTLS   bool   `json:"only_tls"`
-	Dashboard string `json:"dashboard"`
+	Addr             string `json:"addr"`
+	OnlyTLS          bool   `json:"only_tls"`
+	NeedsCertificate bool   `json:"needs_certificate"`
+	Dashboard        string `json:"dashboard"`
 	// Config holds the client password, and AdminPasswordFile the admin password, if there is one.
 	Config            string `json:"config"`
 	AdminPasswordFile string `json:"admin_password_file"`
 	// Token is the argument of codis join. Only Init returns one.
 	Token string `json:"token,omitempty"`
+	// TLSFlags are this node's TLS options, as flags for codis join.
+	TLSFlags []string `json:"tls_flags,omitempty"`
 }
 
 // start starts the node unless it is running, and waits until it is ready.
@@ -42,6 +48,7 @@ func (m *machine) start(ctx context.Context) (Result, error) {
 		return Result{}, err
 	}
 	result := Result{Addr: cfg.AdvertiseAddr, OnlyTLS: cfg.OnlyTLS(), Dashboard: "http://" + cfg.AdvertiseHTTPAddr + "/", Config: m.path, AdminPasswordFile: m.option("admin-password-file")}
+	result.NeedsCertificate, result.TLSFlags = cfg.OnlyTLS() && cfg.TLS.Clients() == secure.ClientsNeeded, m.tlsFlags()
 	if cfg.TLS.HTTP {
 		result.Dashboard = "https://" + cfg.AdvertiseHTTPAddr + "/"
 	}
@@ -96,11 +103,27 @@ func (m *machine) check(ctx context.Context, cfg config.Config, result *Result) 
 	return nil
 }
 
-// invite returns a new token for codis join.
-func (m *machine) invite(ctx context.Context) (string, error) {
+// invite returns a new token for codis join. It names this node, which has just responded.
+func (m *machine) invite(ctx context.Context, addr string) (string, error) {
 	var made admin.Token
 	err := m.query(ctx, &made, "CODIS.NODE", "TOKEN", "REUSABLE")
-	return made.Join, err
+	return made.Token + "@" + addr, err
+}
+
+// tlsFlags returns the flags that give another node the same TLS options.
+func (m *machine) tlsFlags() (flags []string) {
+	for _, o := range m.options {
+		switch _, port, err := net.SplitHostPort(o.Value); {
+		case !strings.HasPrefix(o.Name, "tls-") || o.Name == "tls-http" && o.Value == "no":
+		case o.Name == "tls-http":
+			flags = append(flags, "--"+o.Name)
+		case o.Name == "tls-addr" && err == nil:
+			flags = append(flags, "--"+o.Name, port)
+		default:
+			flags = append(flags, "--"+o.Name, o.Value)
+		}
+	}
+	return flags
 }
 
 // query runs an admin command on the local node, and decodes its result.

@@ -13,6 +13,7 @@ import (
 	"maps"
 	"net"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -21,6 +22,9 @@ import (
 	"codis/raftstore/topology"
 	"codis/router/secure"
 )
+
+// tokenText finds a token in a copied line.
+var tokenText = regexp.MustCompile(`[^\s"']+@[^\s"']+`)
 
 // Request describes the node to set up.
 type Request struct {
@@ -52,13 +56,16 @@ func Init(ctx context.Context, r Request) (Result, error) {
 		if earlier.User != "" {
 			in.AdminPassword = earlier.Password
 		}
-		if err := cmp.Or(m.write(in), m.scheduleBackups(ctx)); err != nil {
+		if err := m.write(in); err != nil {
+			return Result{}, err
+		}
+		if err := m.scheduleBackups(ctx); err != nil {
 			return Result{}, err
 		}
 	}
 	result, err := m.start(ctx)
 	if err == nil {
-		result.Token, err = m.invite(ctx)
+		result.Token, err = m.invite(ctx, result.Addr)
 	}
 	return result, err
 }
@@ -66,7 +73,7 @@ func Init(ctx context.Context, r Request) (Result, error) {
 // Join makes this machine a node of the cluster that a token from Init belongs to, unless it is one already.
 func Join(ctx context.Context, r Request, token string) (Result, error) {
 	peers := raftstore.DefaultConfig()
-	secret, addr, _ := strings.Cut(strings.Trim(token, "\"' \t\r\n"), "@")
+	secret, addr, _ := strings.Cut(tokenText.FindString(token), "@")
 	if _, _, err := topology.ReadToken(secret); err != nil || topology.CheckAddr(addr) != nil {
 		return Result{}, fmt.Errorf("%w: the token is mistyped or truncated; copy the whole line that codis init prints on a member", config.ErrInvalid)
 	}
@@ -76,19 +83,28 @@ func Join(ctx context.Context, r Request, token string) (Result, error) {
 	}
 	peers.Token, peers.Logger = secret, slog.New(slog.DiscardHandler)
 	peers.ClientTLS.Files = secure.Files{Cert: m.option("tls-cert-file"), Key: m.option("tls-key-file")}
-	if m.hasNode {
+	former := raftstore.FormerPeers(m.option("dir"))
+	if m.hasNode && former == nil {
 		return m.rejoin(ctx, peers, addr)
 	}
-	if err := m.complete(ctx, func() (net.IP, error) { return addressToward(ctx, addr) }); err != nil {
-		return Result{}, err
+	if !m.hasNode {
+		if err := m.complete(ctx, func() (net.IP, error) { return addressToward(ctx, addr) }); err != nil {
+			return Result{}, err
+		}
 	}
-	peers.ID = m.option("id")
+	peers.ID = cmp.Or(m.option("id"), "unnamed")
 	in, err := raftstore.FetchInvitation(ctx, peers, addr)
 	if errors.As(err, new(*net.OpError)) {
 		return Result{}, fmt.Errorf("%w; check that the node is running, and that this machine can reach its client and peer ports", err)
 	} else if err != nil {
 		reason, _, _ := strings.Cut(err.Error(), ": create a new one")
 		return Result{}, fmt.Errorf("cannot join through %s: %s; codis init on a member prints a new token", addr, reason)
+	}
+	if m.hasNode {
+		return m.returnAfterReset(ctx, in, former)
+	}
+	if err := m.checkProtection(in); err != nil {
+		return Result{}, err
 	}
 	own := cmp.Or(m.option("advertise-addr"), m.option("addr"))
 	if other, taken := in.Members[peers.ID]; taken && other != own {
@@ -99,6 +115,33 @@ func Join(ctx context.Context, r Request, token string) (Result, error) {
 	members := slices.DeleteFunc(slices.Sorted(maps.Values(in.Members)), func(member string) bool { return member == addr || member == own })
 	m.set("join", strings.Join(append([]string{addr}, members[:min(len(members), 2)]...), ","))
 	if err := m.write(in); err != nil {
+		return Result{}, err
+	}
+	return m.start(ctx)
+}
+
+// checkProtection returns an error if the node would let clients bypass the TLS requirements of the members.
+func (m *machine) checkProtection(in raftstore.Invitation) error {
+	cfg, err := m.load()
+	switch {
+	case err != nil || cfg.AllowUnprotected:
+		return err
+	case in.Certificates && (!cfg.OnlyTLS() || cfg.TLS.Clients() != secure.ClientsNeeded):
+		return errors.New("members of the cluster require client certificates; pass their TLS flags, including --tls-ca-cert-file, or --allow-unprotected")
+	case in.OnlyTLS && !cfg.OnlyTLS():
+		return errors.New("the token's node accepts only TLS; pass its TLS flags, including --tls-addr, or --allow-unprotected")
+	}
+	return nil
+}
+
+// returnAfterReset starts a node that has been reset, with the secret of its cluster, which may have been rotated since.
+func (m *machine) returnAfterReset(ctx context.Context, in raftstore.Invitation, former []string) (Result, error) {
+	known := append(strings.Split(m.option("join"), ","), former...)
+	if !slices.ContainsFunc(slices.Collect(maps.Values(in.Members)), func(addr string) bool { return slices.Contains(known, addr) }) {
+		return Result{}, fmt.Errorf("%s belongs to a node that knows no member of the token's cluster, so nothing was changed; "+
+			"add a member to the option join in %s, or move that directory away", m.option("dir"), m.path)
+	}
+	if err := (file{path: config.Config{Dir: m.option("dir")}.OwnSecret(), mode: 0o600, text: in.Secret, writable: true}).write(m.owner); err != nil {
 		return Result{}, err
 	}
 	return m.start(ctx)

@@ -65,9 +65,9 @@ func (c *collector) voters() {
 	}
 	switch voters := len(c.Status.Voters); {
 	case voters == 1:
-		notice("voters-few", "there is only one voter: losing its disk loses the topology", "for high availability, add two nodes with codis start --join")
+		notice("voters-few", "there is only one voter: losing its disk loses the topology", "for high availability, add two nodes with codis join or codis start --join")
 	case voters == 2:
-		notice("voters-few", "there are only 2 voters: if either fails, quorum is lost", "add a third node with codis start --join")
+		notice("voters-few", "there are only 2 voters: if either fails, quorum is lost", "add a third node with codis join or codis start --join")
 	case voters > 0 && voters%2 == 0:
 		notice("voters-even", fmt.Sprintf("the number of voters is even: %d voters tolerate the loss of %d, the same as %d", voters, (voters-1)/2, voters-1), "add or remove a node")
 	}

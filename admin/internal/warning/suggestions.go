@@ -1,12 +1,25 @@
 package warning
 
-import "codis/router/affinity"
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"codis/router/affinity"
+)
 
 // maxSuggestions is the maximum number of co-location suggestions that are shown per warning code.
 const maxSuggestions = 5
 
 // suggestions warns about traffic that needs a co-location rule.
 func (c *collector) suggestions() {
+	for _, id := range slices.Sorted(maps.Keys(c.State.Groups)) {
+		if c.State.Groups[id].Conflicts {
+			c.add(Problem{Level: LevelDegraded, Code: "name-conflict", Subject: Group(id), Group: id,
+				Cause:  fmt.Sprintf("a script wrote keys in group %d whose names also existed in their own group, so a rule job has quarantined those writes", id),
+				Remedy: Advise("CODIS.FSCK names them; apply the writes that you need, and then delete the keys with CODIS.FSCK REPAIR ORPHANS")})
+		}
+	}
 	shown := map[string]int{}
 	for _, one := range affinity.Suggest(c.State, c.State.Affinities) {
 		p := Problem{Level: LevelNotice, Code: "cross-slot", Subject: Cluster(), Cause: one.Reason}

@@ -6,15 +6,18 @@ local reads = {
 	lpop = {'lindex', 0}, rpop = {'lindex', -1}, rpoplpush = {'lindex', -1}, spop = {'srandmember'}, getdel = {'get'}, getset = {'get'}, getex = {'get'},
 	zpopmin = {'zrange', 0, 0, 'withscores'}, zpopmax = {'zrange', -1, -1, 'withscores'}
 }
+local steps = {incr = 1, incrby = 1, decr = -1, decrby = -1}
 local function rehearse(name, ...)
 	calls = calls + 1
 	if calls > 1000 then error('the rehearsal has ended') end
 	local reply = pcallOf(name, ...)
 	if type(reply) ~= 'table' or not reply.err then return reply end
-	local key, _, side = ...
+	local key, second, side = ...
 	name = string.lower(tostring(name))
 	if name == 'lmove' then name = string.lower(tostring(side)) == 'left' and 'lpop' or 'rpop' end
 	if reads[name] then return pcallOf(reads[name][1], key, unpack(reads[name], 2)) end
+	if name == 'hincrby' then return (tonumber(pcallOf('hget', key, second) or 0) or 0) + (tonumber(side) or 0) end
+	if steps[name] then return (tonumber(pcallOf('get', key) or 0) or 0) + steps[name] * (tonumber(second) or 1) end
 	return 1
 end
 local redis = setmetatable({call = rehearse, pcall = rehearse}, {__index = redis})

@@ -79,13 +79,13 @@ func TestInitAndJoin(t *testing.T) {
 	if _, err := os.Stat(second.path); err == nil {
 		t.Error("a refused join has written the config file")
 	}
-	joined := second.setUp("", "b", "join", "'"+made.Token+"'\r", "--site", "east")
+	joined := second.setUp("", "b", "join", "codis join '"+made.Token+"'\r", "--site", "east")
 	if joined.Cluster != made.Cluster || joined.Nodes != 2 || nodetest.ReadFile(t, second.file("admin-password")) != nodetest.ReadFile(t, first.file("admin-password")) {
 		t.Errorf("got %+v after %+v", joined, made)
 	}
 	second.run("", "config", "set", "kept-copy-max-age", "7d", "kept-copy-max-bytes", "8GiB", "--timeout", "1d")
 	nodetest.WantText(t, second.run("", "config", "get", "kept-*"), "168h", "8gb")
-	other.run("NOPERM", "config", "set", "timeout", "1h", "--addr", "redis://:my%20%23pass@"+second.addr)
+	other.run("NOPERM", "config", "set", "timeout", "1h", "--addr", nodetest.FreeAddr(t)+",redis://:my%20%23pass@"+second.addr)
 	other.run("percent-encoded", "info", "--addr", "redis://:my/pass@"+second.addr)
 	first.run("NOAUTH", "nodes", "--addr", second.addr) // the local password goes to no other address
 
@@ -111,6 +111,14 @@ func TestInitAndJoin(t *testing.T) {
 	nodetest.Must(t, os.RemoveAll(other.file("data")))
 	other.setUp("belongs to an existing cluster", "c", "init")
 	other.setUp("", "c", "join", made.Token, "--site", "east")
+
+	// A removed node returns after the rotation that should follow its removal.
+	first.run("", "node", "remove", "c")
+	other.stop()
+	first.run("", "secret", "rotate", "cluster")
+	other.run("", "node", "reset", "--yes")
+	other.setUp("revoked", "c", "join", made.Token)
+	other.setUp("", "c", "join", second.setUp("", "b", "init").Token)
 
 	own := newInstallation(t)
 	nodetest.Must(t, os.MkdirAll(filepath.Dir(own.path), 0o700))

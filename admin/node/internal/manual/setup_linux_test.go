@@ -39,7 +39,9 @@ func TestCertificateRecipe(t *testing.T) {
 	if output := g.follow("tls"); !strings.HasSuffix(output, "PONG\n") {
 		t.Errorf("the last step printed %q, want PONG", output)
 	}
+	g.run(2, `codis join TOKEN 2>&1 | grep "accepts only TLS"`)
 	g.run(2, "codis join TOKEN --tls-cert-file /etc/codis/node.crt --tls-key-file /etc/codis/node.key --tls-addr 19000 --tls-ca-cert-file /etc/codis/ca.crt; codis nodes")
+	g.run(3, `codis join TOKEN --tls-cert-file /etc/codis/node.crt --tls-key-file /etc/codis/node.key --tls-addr 19000 2>&1 | grep "require client certificates"`)
 }
 
 // follow runs the shell blocks of a page, and returns the output of the last. Each machine is a directory and a loopback address.

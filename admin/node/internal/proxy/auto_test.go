@@ -167,10 +167,34 @@ func TestScriptsGetTheirRulesBeforeTheyRun(t *testing.T) {
 	a.want("MSET red:n 100 green:n 100 blue:n 100 pink:n 100" + strings.Repeat("; "+count+"red", 300))
 	a.want(count+"green; "+count+"blue; "+count+"pink; MGET red:n green:n blue:n pink:n", "400 101 101 101")
 
+	// The branch depends on the reply to a write.
+	a.want("SET score:1 20")
+	for _, want := range []int64{0, 21} {
+		if got := nodetest.Do(t, a.addr, "EVAL", "if redis.call('incr', KEYS[1]) % 2 == 0 then return redis.call('incr', ARGV[1]) end", "1", "turn", "score:1").Int; got != want {
+			t.Errorf("got score %d, want %d", got, want)
+		}
+	}
+
 	a.fill("balance:", 6, "100")
 	nodetest.Do(t, a.addr, "FUNCTION", "LOAD", "#!lua name=lib\nlocal function pay() local sum = 0 for i = 0, 5 do sum = sum + redis.call('incrby', 'balance:'..i, 5) end return sum end\n"+
 		"redis.register_function{function_name='pay', callback=pay}")
 	a.want("HELLO 3; FCALL pay 1 account:1", "630")
+}
+
+func TestQuarantinedWritesAreReported(t *testing.T) {
+	a := newAuto(t, 1, 2)
+	for _, server := range a.servers { // as if a script had stranded one of them
+		server.Do(t, "SET", "n:1", server.Addr)
+	}
+	visible := a.do("GET n:1")
+	a.want("EVAL return(redis.call('get',KEYS[1])) 2 n:1 n:2", visible)
+	nodetest.AwaitWarning(t, a.addr, "name-conflict")
+	a.await("the job", func(s *topology.State) bool { _, running := s.RuleJob(); return !running })
+	a.want("CODIS.FSCK REPAIR; CODIS.INFO", "quarantined those writes")
+	if info := a.do("CODIS.FSCK REPAIR ORPHANS; CODIS.INFO"); strings.Contains(info, "quarantined those writes") {
+		t.Errorf("after the repair: %s", info)
+	}
+	a.want("GET n:1", visible)
 }
 
 func TestWatchSurvivesItsRule(t *testing.T) {

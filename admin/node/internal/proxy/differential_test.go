@@ -22,7 +22,7 @@ import (
 // events and the final data. The seed also determines the cluster's settings.
 func FuzzLikeRedis(f *testing.F) {
 	resptest.Needs(f, 7, 0)
-	for seed := range uint64(8) {
+	for _, seed := range []uint64{48, 1, 2, 3, 4, 5, 6, 7} { // 48 separates the databases of a restricted user's hash tag
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, seed uint64) {
