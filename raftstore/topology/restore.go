@@ -40,7 +40,9 @@ type RestoreDone struct {
 }
 
 func (RestoreDone) typeName() string { return "restore-done" }
-func (b RestoreDone) since() Format  { return max(RestoreFormat, bulkFormat(b), RulesImport{b.Rules}.since()) }
+func (b RestoreDone) since() Format {
+	return max(RestoreFormat, bulkFormat(b), RulesImport{b.Rules}.since())
+}
 
 func (b RestoreDone) describe(*State) string {
 	return fmt.Sprintf("restore done: groups %d, settings %d, users %d, co-location rules %d", len(b.Groups), len(b.Settings), len(b.Users), len(b.Rules))

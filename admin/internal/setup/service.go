@@ -99,7 +99,7 @@ func (m *machine) launchDetached(failure chan<- error) error {
 	return file{path: filepath.Join(m.option("dir"), "codis.pid"), mode: 0o644, text: fmt.Sprintln(cmd.Process.Pid), writable: true}.write(m.owner)
 }
 
-// scheduleBackups arranges for a daily backup, or says how to.
+// scheduleBackups arranges for a daily backup, or prints the command for it.
 func (m *machine) scheduleBackups(ctx context.Context) error {
 	const schedule = "every day at 03:00, into " + systemBackups + "."
 	if m.usesSystemd(ctx) {

@@ -1,5 +1,5 @@
 -- Precedes probe.lua in a rehearsal, which the server runs read-only. A command that it refuses gets a plausible reply, so that the
--- script goes on to name its other keys. Those replies can keep a loop from ending, hence the limit.
+-- script continues and names its other keys. Those replies can keep a loop from ending, hence the limit.
 
 local pcallOf, calls = redis.pcall, 0
 local reads = {
