@@ -182,7 +182,7 @@ func TestPlanKeepsKeysTogether(t *testing.T) {
 		}
 		for _, use := range served {
 			if use.Slot(p.Placement()) == SeveralSlots {
-				t.Fatalf("seed %d: %q are in several slots under %s", seed, use.Keys, p)
+				t.Fatalf("seed %d: %v are in several slots under %s", seed, use.Keys, p)
 			}
 		}
 		for _, r := range p.Rules {

@@ -68,7 +68,9 @@ def check_rules(cluster):
     assert not (more := cluster.suggestions()), f"the automatic rules were not enough: {more}"
     rules = cluster.rules()
     db = 0 if all(rule["prefixes"] for rule in rules) else 1
-    groups = {group for _, group, _ in call(cluster.addr, "CODIS.COLOCATE", "LOOKUP", db, *(f"other:{i}" for i in range(50)))}
+    groups = {
+        group for _, group, _ in call(cluster.addr, "CODIS.COLOCATE", "LOOKUP", db, *(f"other:{i}" for i in range(50)))
+    }
     assert len(groups) == 3, f"other keys of database {db} are only in groups {groups}"
     return " | ".join(" ".join(rule["prefixes"]) or f"database {rule['db']}" for rule in rules)
 
