@@ -64,6 +64,12 @@ package-test: ## Test the committed version's packages in a Debian chroot and un
 	testdata/install.sh debootstrap systemd-nspawn
 	admin/package/test.sh
 
+.PHONY: kube-test
+kube-test: build ## Test the Helm chart and the manifest on a real kubelet (needs root, Debian, micromamba and cgroup v1): ARGS="-test.run Resize"
+	testdata/tools.sh bin/tools prometheus promtool
+	go test -c -o bin/kube.test ./testdata/kubernetes
+	testdata/kubernetes/cluster.sh test bin/kube.test -test.v -test.timeout 1h $(ARGS)
+
 demo: build ## Run three nodes and two master-replica groups in the foreground
 	@command -v redis-server >/dev/null || command -v valkey-server >/dev/null || $(MAKE) deps
 	./bin/codis demo $(ARGS)
@@ -148,12 +154,13 @@ suite: build deps ## Run the Redis 7.0 test suite through a node: ARGS="--source
 
 lint: ## Run gofmt, go vet and staticcheck
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo "not formatted: run make fmt"; exit 1; }
-	go vet -tags mutants $(PACKAGES)
-	$(STATICCHECK) -tags mutants $(PACKAGES)
+	go vet -tags mutants $(PACKAGES) ./testdata/kubernetes
+	$(STATICCHECK) -tags mutants $(PACKAGES) ./testdata/kubernetes
 
-lint-scripts: ## Run shellcheck, ruff, ESLint and tsc --checkJs (needs npm, and ruff or micromamba)
+lint-scripts: ## Run shellcheck, ruff, ESLint, tsc --checkJs and helm lint (needs npm, and micromamba or both ruff and Helm)
 	testdata/tools.sh bin/tools shellcheck
 	.ci/lint/run.sh
+	.ci/lint/chart.sh
 
 fmt:
 	gofmt -w .

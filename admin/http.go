@@ -21,6 +21,8 @@ type HTTPConfig struct {
 	Gatherer prometheus.Gatherer
 	// Ready reports whether the node can serve requests and, if not, why. It is called concurrently and must not block.
 	Ready func() (ready bool, reason string)
+	// ServersStarted is the additional condition of /readyz?servers. It returns the reason if it is not met, and may be nil.
+	ServersStarted func() error
 	// OKToStop serves /ok-to-stop; see Ops.OKToStop.
 	OKToStop func(ctx context.Context, node string) error
 	// Health returns the cluster's health; see Ops.Health.
@@ -46,7 +48,13 @@ func NewHTTP(cfg HTTPConfig) http.Handler {
 	mux.Handle("/", cfg.Page)
 	mux.HandleFunc("/healthz", text(http.StatusOK, "ok\n"))
 	mux.HandleFunc("/readyz", func(w http.ResponseWriter, r *http.Request) {
-		if ready, reason := cfg.Ready(); !ready {
+		ready, reason := cfg.Ready()
+		if ready && cfg.ServersStarted != nil && r.URL.Query().Has("servers") {
+			if err := cfg.ServersStarted(); err != nil {
+				ready, reason = false, err.Error()
+			}
+		}
+		if !ready {
 			text(http.StatusServiceUnavailable, "not ready: "+reason+"\n")(w, r)
 			return
 		}

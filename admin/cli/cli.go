@@ -34,7 +34,7 @@ func Commands() []*ucli.Command {
 		c.Category = "operations"
 		listSubcommands(c)
 	}
-	return slices.Concat(setupCommands(), root.Subcommands, backupCommands(), []*ucli.Command{completionCommand(), completeCommand()})
+	return slices.Concat(setupCommands(), root.Subcommands, backupCommands(), []*ucli.Command{podCommand(), completionCommand(), completeCommand()})
 }
 
 // familyAt returns the command at a path, and creates it if necessary.

@@ -36,7 +36,7 @@ func commonFlags(timeout time.Duration) []ucli.Flag {
 		&ucli.StringFlag{Name: "cacert", EnvVars: []string{"CODIS_TLS_CA_CERT_FILE"}, Usage: "Verify nodes with the CA certificates in `FILE` instead of the system's"},
 		&ucli.StringFlag{Name: "cert", EnvVars: []string{"CODIS_TLS_CERT_FILE"}, Usage: "Client certificate `FILE`"},
 		&ucli.StringFlag{Name: "key", EnvVars: []string{"CODIS_TLS_KEY_FILE"}, Usage: "Private key `FILE` for --cert"},
-		&ucli.StringFlag{Name: "sni", Usage: "Expect `NAME` in the node's certificate instead of the host of --addr"},
+		&ucli.StringFlag{Name: "sni", EnvVars: []string{"CODIS_SNI"}, Usage: "Expect `NAME` in the node's certificate instead of the host of --addr"},
 		durationFlag("timeout", timeout, "Maximum time to wait for the reply"),
 		&ucli.BoolFlag{Name: "json", Usage: "Print JSON in the format of the HTTP API"},
 	}

@@ -45,6 +45,8 @@ type Config struct {
 	Join []string
 	// BootstrapExpect is the number of new nodes in Join that bootstrap a cluster if none exists. Zero disables this.
 	BootstrapExpect int
+	// Rejoin resets the directory if the node finds at startup that it was removed.
+	Rejoin bool
 	// AllowUnprotected lets this node run without the client authentication that other nodes require.
 	AllowUnprotected bool
 	// Secret is the cluster secret, shared by all nodes. Without it, a node may listen only on loopback.

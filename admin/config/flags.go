@@ -135,6 +135,7 @@ func fields() []field {
 		{name: "join", usage: "Join a cluster through these comma-separated client addresses, tried in order. Ignored once the node is a member", fallback: "bootstrap a new cluster",
 			set: func(c *Config, v string) error { c.Join = splitList(v); return nil }},
 		number("bootstrap-expect", "Bootstrap a cluster once this many new nodes of --join are running, unless one exists; lets all nodes share one configuration and rejoin after losing their directory", "none", func(c *Config) *int { return &c.BootstrapExpect }),
+		{name: "rejoin", usage: "Reset and rejoin if the node finds at startup that it was removed, as a pod with an old volume does; keeps all Redis data", fallback: "no", boolean: true, set: func(c *Config, v string) (err error) { c.Rejoin, err = yesNo(v); return err }},
 		text("secret", "Cluster secret shared by all nodes; required for non-loopback addresses. Flags appear in the process list: prefer --secret-file", "none", func(c *Config) *string { return &c.Secret }),
 		text("secret-file", "Read the cluster secret from this file", "none", func(c *Config) *string { return &c.SecretFile }),
 		text("token", "Join with a token from codis node token; the node then receives and stores the secret. Flags appear in the process list: prefer --token-file", "none", func(c *Config) *string { return &c.Token }),

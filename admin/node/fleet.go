@@ -99,6 +99,9 @@ func (n *Node) serverReport() *supervisor.Report {
 	return nil
 }
 
+// serversStarted is called only while the node is ready, so the supervisor exists.
+func (n *Node) serversStarted() error { return n.supervisor.Load().Started(time.Now()) }
+
 // serverReports returns the supervisor reports by node ID, omitting nodes that have stopped renewing their leases.
 func (n *Node) serverReports() map[string]supervisor.Report {
 	leases, limit := n.store.Status().Nodes, n.store.State().Settings.Duration("lease")

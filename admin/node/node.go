@@ -450,7 +450,7 @@ func (n *Node) startHTTP(_ context.Context, p *config.Ports) error {
 		}, func() float64 { return float64(n.certificate.Expires().Unix()) }))
 	}
 	server := admin.StartHTTP(ln, admin.NewHTTP(admin.HTTPConfig{
-		Gatherer: n.metrics, Ready: n.Ready, OKToStop: n.okToStop, Health: n.clusterHealth, API: &n.api, Page: http.HandlerFunc(serveDashboard), Pprof: n.Config.Pprof,
+		Gatherer: n.metrics, Ready: n.Ready, ServersStarted: n.serversStarted, OKToStop: n.okToStop, Health: n.clusterHealth, API: &n.api, Page: http.HandlerFunc(serveDashboard), Pprof: n.Config.Pprof,
 	}), n.log)
 	p.HTTP = nil // the server now owns the listener
 	n.onStop("the HTTP listener", server.Close)

@@ -23,7 +23,7 @@ func Run(ctx context.Context, cfg config.Config, changes <-chan config.Config, l
 }
 
 // Serve runs a node until ctx is canceled or the store fails. It changes process-wide runtime settings, so a process must call it
-// only once. The node restarts in place when a takeover replaces its Raft state.
+// only once. The node restarts in place when a takeover replaces its Raft state, and for Config.Rejoin.
 func Serve(ctx context.Context, cfg config.Config, source Source, log *slog.Logger) error {
 	requests, stopListening, err := listenForReloads(ctx, cfg.ReloadSocket)
 	if err != nil {
@@ -33,20 +33,38 @@ func Serve(ctx context.Context, cfg config.Config, source Source, log *slog.Logg
 	manager := newService()
 	var ballast []byte
 	defer func() { runtime.KeepAlive(ballast) }()
-	for first := true; ; first = false {
+	for tuned := false; ; {
 		node, err := Start(ctx, cfg, log)
-		if err != nil {
+		if err == nil {
+			if !tuned {
+				addProcessors(node.Config.Loops)
+				ballast, tuned = newBallast(), true
+			}
+			err = node.serve(ctx, manager, source, requests)
+			cfg = node.forRestart(cfg)
+		}
+		switch {
+		case ctx.Err() != nil:
+			return err
+		case cfg.Rejoin && errors.Is(err, raftstore.ErrRemoved) && !manager.ready: // a node that is removed while it serves must exit
+			if err := resetToRejoin(cfg.Dir, log); err != nil {
+				return err
+			}
+			cfg.Rejoin = false
+		case node == nil || !errors.Is(err, raftstore.ErrRestart):
 			return err
 		}
-		if first {
-			addProcessors(node.Config.Loops)
-			ballast = newBallast()
-		}
-		if err = node.serve(ctx, manager, source, requests); !errors.Is(err, raftstore.ErrRestart) || ctx.Err() != nil {
-			return err
-		}
-		cfg = node.forRestart(cfg)
 	}
+}
+
+// resetToRejoin does what `codis node reset` does.
+func resetToRejoin(dir string, log *slog.Logger) error {
+	reset, err := raftstore.PlanReset(dir)
+	if err != nil {
+		return err
+	}
+	log.Warn("this node was removed; resetting it to rejoin", "archive", reset.Archive)
+	return reset.Commit()
 }
 
 // forRestart returns cfg with the passwords of the last reload.

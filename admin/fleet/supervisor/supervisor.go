@@ -128,8 +128,10 @@ type Supervisor struct {
 	// refreshing keeps an older Refresh from overwriting a newer one.
 	refreshing sync.Mutex
 
-	mu     sync.Mutex // guards report
+	mu     sync.Mutex // guards the fields below
 	report Report
+	// upSince is when Started began to succeed, or zero.
+	upSince time.Time
 }
 
 // New returns a Supervisor, and undoes an earlier Stop.

@@ -12,7 +12,7 @@ import (
 
 // get requests a path from a pod's HTTP port.
 func (k *kubelet) get(pod int, path string) (int, string) {
-	return nodetest.Get(k, k.localize(pod, fmt.Sprintf("http://codis-%d.codis-nodes:39000%s", pod, path)))
+	return nodetest.Get(k, k.localize(pod, fmt.Sprintf("http://codis-%d%s:39000%s", pod, domain, path)))
 }
 
 // awaitGuard waits until the guard's readiness probe and every pod's /ok-to-stop give the expected result. The pods must stay in the
@@ -88,11 +88,15 @@ func TestHookEndsWithoutQuorum(t *testing.T) {
 	k := newKubelet(t)
 	k.start(0)
 	k.exec(0, "codis servers")
-	wait, _, _ := strings.Cut(k.node.Lifecycle.PreStop.Exec.Command[2], ";")
-	if out := k.exec(0, strings.ReplaceAll(wait, "--timeout 20s", "--timeout 500ms")+"; true"); !strings.Contains(out, "the leader is unreachable") {
+	if out := k.exec(0, k.quickHook()+"; true"); !strings.Contains(out, "the leader is unreachable") {
 		t.Errorf("got %s", out)
 	}
 	if status, body := k.get(0, "/ok-to-stop"); status != http.StatusServiceUnavailable {
 		t.Errorf("got %d: %s", status, body)
 	}
+}
+
+// quickHook returns the preStop command with a short wait for a leader.
+func (k *kubelet) quickHook() string {
+	return strings.ReplaceAll(strings.Join(k.node.Lifecycle.PreStop.Exec.Command, " "), "--timeout=20s", "--timeout=500ms")
 }

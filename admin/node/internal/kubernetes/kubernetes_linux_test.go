@@ -55,7 +55,7 @@ func TestKubernetesManifest(t *testing.T) {
 	k.run(3, k.job, k.job.Command...)
 	k.exec(2, "codis info | grep '^backup .* ago, .*codis-2'")
 	k.exec(2, "codis config set backup-max-age 1ms && codis info | grep 'older than backup-max-age'")
-	if _, metrics := nodetest.Get(t, k.localize(2, "http://codis-2.codis-nodes:39000/metrics")); !regexp.MustCompile(`\ncodis_backup_last_success_timestamp_seconds [1-9]`).MatchString(metrics) {
+	if _, metrics := nodetest.Get(t, k.localize(2, "http://codis-2"+domain+":39000/metrics")); !regexp.MustCompile(`\ncodis_backup_last_success_timestamp_seconds [1-9]`).MatchString(metrics) {
 		t.Error("the metrics do not show the backup")
 	}
 
@@ -86,8 +86,11 @@ type container struct {
 // workload is an object of the manifest, or one of its templates.
 type workload struct {
 	Kind     string
-	Metadata struct{ Labels struct{ App string } }
-	Spec     struct {
+	Metadata struct {
+		Name   string
+		Labels struct{ App string }
+	}
+	Spec struct {
 		Selector struct {
 			MatchExpressions []struct{ Values []string } `yaml:"matchExpressions"`
 		}
@@ -126,7 +129,9 @@ func newKubelet(t *testing.T) *kubelet {
 		case "PodDisruptionBudget":
 			k.budget = w
 		case "CronJob":
-			k.job = w.Spec.JobTemplate.Spec.Template.Spec.Containers[0]
+			if w.Metadata.Name == "codis-backup" {
+				k.job = w.Spec.JobTemplate.Spec.Template.Spec.Containers[0]
+			}
 		}
 	}
 	for _, key := range regexp.MustCompile(`--from-literal=([a-z-]+)=`).FindAllStringSubmatch(k.manifest, -1) {
@@ -134,27 +139,30 @@ func newKubelet(t *testing.T) *kubelet {
 	}
 	t.Cleanup(func() {
 		k.processes.Close(t.Context()) // the context is already canceled, so this kills the processes
-		nodetest.Must(t, errors.Join(lab.StopServers(k.volume(0)), lab.StopServers(k.volume(1)), lab.StopServers(k.volume(2))))
+		nodetest.Must(t, errors.Join(lab.StopServers(k.volume(0)), lab.StopServers(k.volume(1)), lab.StopServers(k.volume(2)), lab.StopServers(k.volume(3))))
 	})
 	return k
 }
 
 func (k *kubelet) volume(pod int) string { return filepath.Join(k.dir, fmt.Sprint("volume-", pod)) }
 
+// domain follows a pod's name in its DNS name.
+const domain = ".codis-nodes.shop.svc"
+
 // localize replaces DNS names, ports and mounts.
 func (k *kubelet) localize(pod int, text string) string {
 	return strings.NewReplacer(
-		"codis-0.codis-nodes", "127.0.0.20", "codis-1.codis-nodes", "127.0.0.21", "codis-2.codis-nodes", "127.0.0.22",
+		"codis-0"+domain, "127.0.0.20", "codis-1"+domain, "127.0.0.21", "codis-2"+domain, "127.0.0.22", "codis-3"+domain, "127.0.0.23",
 		"codis:6379", fmt.Sprint("127.0.0.20:", k.port),
 		"19000", fmt.Sprint(k.port), "29000", fmt.Sprint(k.port+10000), "39000", fmt.Sprint(k.port+20000),
-		"/data", k.volume(pod), "/backups", k.volume(pod), "/secret/", k.dir+"/", "sleep 5", "sleep 0",
+		"/data", k.volume(pod), "/backups", k.volume(pod), "/secret/", k.dir+"/", "--delay=5s", "--delay=0s",
 	).Replace(text)
 }
 
 func (k *kubelet) spec(pod int, c container, command []string) child.Spec {
 	s := child.Spec{Name: fmt.Sprint("codis-", pod), Path: "env", Log: k.volume(pod) + ".log",
 		Env: []string{"PATH=" + filepath.Dir(nodetest.Binary(k)) + ":" + os.Getenv("PATH"), fmt.Sprint("CODIS_SERVER_PORT=", k.serverPort)}}
-	fields := map[string]string{"metadata.name": s.Name, "status.podIP": fmt.Sprint("127.0.0.2", pod)}
+	fields := map[string]string{"metadata.name": s.Name, "metadata.namespace": "shop", "status.podIP": fmt.Sprint("127.0.0.2", pod)}
 	var references []string
 	for _, v := range c.Env {
 		value := strings.NewReplacer(references...).Replace(v.Value) + fields[v.From["fieldRef"]["fieldPath"]]
@@ -175,7 +183,7 @@ func (k *kubelet) spec(pod int, c container, command []string) child.Spec {
 }
 
 func (k *kubelet) start(pod int) *child.Process {
-	s := k.spec(pod, k.node, slices.Concat(k.node.Command, k.node.Args))
+	s := k.spec(pod, k.node, slices.Concat(k.node.Command[2:], k.node.Args)) // without tini
 	s.OnEnd = func(p *child.Process) { k.Log(p.Death()) }
 	p, err := k.processes.Start(s)
 	nodetest.Must(k, err)

@@ -1,0 +1,5 @@
+apiVersion: v2
+name: codis
+description: Sharding and high availability for Redis and Valkey
+version: 0.1.0
+kubeVersion: ">=1.28.0-0"

@@ -1,0 +1,92 @@
+{{- define "codis.secret" }}{{ .Values.existingSecret | default .Release.Name }}{{ end }}
+
+{{- /* The domain of the pods' names. Kubernetes expands $(NAMESPACE), so that kubernetes.yaml works in any namespace. */}}
+{{- define "codis.domain" }}{{ .Release.Name }}-nodes.$(NAMESPACE).svc{{ end }}
+
+{{- define "codis.firstNodes" }}
+{{- range $i := until 3 }}{{ if $i }},{{ end }}{{ $.Release.Name }}-{{ $i }}.{{ include "codis.domain" $ }}:19000{{ end }}
+{{- end }}
+
+{{- /* The fields that all pods share. */}}
+{{- define "codis.pod" -}}
+enableServiceLinks: false # service variables would collide with the CODIS_* variables
+automountServiceAccountToken: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" }}
+{{- with get $.Values $field }}
+{{ $field }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* The fields that all containers share. The list of variables comes last, so that the caller can extend it. */}}
+{{- define "codis.container" -}}
+image: {{ .Values.image }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+env:
+  - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+  {{- if .Values.tls.secretName }}
+  - {name: CODIS_TLS, value: "true"}
+  - {name: CODIS_SNI, value: "{{ .Release.Name }}.$(NAMESPACE).svc"}
+  - {name: CODIS_TLS_CA_CERT_FILE, value: /tls/ca.crt}
+  - {name: CODIS_TLS_CERT_FILE, value: /tls/tls.crt}
+  - {name: CODIS_TLS_KEY_FILE, value: /tls/tls.key}
+  {{- end }}
+{{- end }}
+
+{{- define "codis.admin" -}}
+- {name: CODIS_USER, value: admin}
+- {name: CODIS_PASSWORD, valueFrom: {secretKeyRef: {name: {{ include "codis.secret" . }}, key: admin-password}}}
+{{- end }}
+
+{{- define "codis.mounts" -}}
+- {name: tmp, mountPath: /tmp}
+{{- if .Values.tls.secretName }}
+- {name: tls, mountPath: /tls, readOnly: true}
+{{- end }}
+{{- end }}
+
+{{- define "codis.volumes" -}}
+- {name: tmp, emptyDir: {}}
+{{- with .Values.tls.secretName }}
+- {name: tls, secret: {secretName: {{ . }}, defaultMode: 288}} # 0440
+{{- end }}
+{{- end }}
+
+{{- /* The pod of a Job that runs .command as admin, with the backup volume if .backups is set. */}}
+{{- define "codis.job" -}}
+{{- $ := .root -}}
+metadata:
+  labels: {app: {{ $.Release.Name }}-job}
+spec:
+  restartPolicy: Never
+  {{- include "codis.pod" $ | nindent 2 }}
+  containers:
+    - name: codis
+      command: {{ toJson .command }}
+      {{- include "codis.container" $ | nindent 6 }}
+        {{- include "codis.admin" $ | nindent 8 }}
+        - {name: CODIS_ADDR, value: "{{ include "codis.firstNodes" $ }}"}
+      resources:
+        requests: {cpu: 50m, memory: 64Mi}
+      volumeMounts:
+        {{- include "codis.mounts" $ | nindent 8 }}
+        {{- if .backups }}
+        - {name: backups, mountPath: /backups}
+        {{- end }}
+  volumes:
+    {{- include "codis.volumes" $ | nindent 4 }}
+    {{- if .backups }}
+    - name: backups
+      persistentVolumeClaim: {claimName: {{ $.Values.backup.existingClaim | default (print $.Release.Name "-backups") }}}
+    {{- end }}
+{{- end }}

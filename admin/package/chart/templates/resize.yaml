@@ -1,0 +1,37 @@
+{{- $v := .Values }}
+{{- $servers := mul $v.groups (add1 $v.replicas) }}
+{{- if or (ge $servers (mul $v.nodes $v.serversPerNode)) (ge (int $v.replicas) (int $v.nodes)) }}
+{{- fail (printf "%v groups with %v replicas need %v servers and a spare place, and a node for each server of a group: raise nodes or serversPerNode" $v.groups $v.replicas $servers) }}
+{{- end }}
+{{- $size := list "--name" .Release.Name "--nodes" (toString $v.nodes) "--groups" (toString $v.groups) "--replicas" (toString $v.replicas) }}
+{{- $vacate := concat (list "codis" "pod" "vacate" "--timeout" "20s") $size }}
+{{- /* An upgrade that deletes no pod must work while the cluster is down, because it may be the repair. */}}
+{{- if le (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "replicas" 0 | int) (int $v.nodes) }}
+{{- $vacate = append $vacate "--if-reachable" }}
+{{- end }}
+{{- $scale := concat (list "codis" "pod" "scale") $size }}
+{{- if $v.tls.secretName }}
+{{- $scale = concat $scale (list "--init" "backend-tls-ca-cert-file=/tls/ca.crt" "--init" "backend-tls-name=$(CODIS_SNI)" "--init" "backend-tls=yes") }}
+{{- end -}}
+# If this Job fails, Helm deletes no pod.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ .Release.Name }}-vacate
+  annotations: {helm.sh/hook: "pre-upgrade,pre-rollback"}
+spec:
+  backoffLimit: 1
+  ttlSecondsAfterFinished: 86400
+  template:
+    {{- include "codis.job" (dict "root" . "command" $vacate) | nindent 4 }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ .Release.Name }}-scale
+  annotations: {helm.sh/hook: "post-install,post-upgrade,post-rollback"}
+spec:
+  backoffLimit: 4
+  ttlSecondsAfterFinished: 86400
+  template:
+    {{- include "codis.job" (dict "root" . "command" $scale) | nindent 4 }}

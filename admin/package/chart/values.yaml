@@ -1,0 +1,61 @@
+# The guide is admin/docs/kubernetes.md, or: codis docs kubernetes
+
+# Build the image from admin/package/Containerfile.
+image: codis
+imagePullSecrets: []
+
+# Number of pods. Each runs a node and up to serversPerNode Valkey servers.
+nodes: 3
+serversPerNode: 3
+# Number of shards. With 0, the chart leaves the groups and replicas to you, as a restore requires.
+groups: 3
+# Replicas per group, besides its master.
+replicas: 1
+
+# Name of a Secret with the keys secret, password and admin-password. By default, the chart generates one.
+existingSecret: ""
+
+# The first scale derives the servers' maxmemory from the memory limit.
+resources:
+  requests: {cpu: "1", memory: 2Gi}
+  limits: {memory: 2Gi}
+
+# The volume of each pod. Kubernetes does not allow changing these values later.
+storage:
+  size: 10Gi
+  className: ""
+
+backup:
+  schedule: "0 3 * * *"
+  keep: 7
+  size: 10Gi
+  className: ""
+  # Name of a PersistentVolumeClaim to use instead of creating one.
+  existingClaim: ""
+
+# How strictly the pods are spread over zones: ScheduleAnyway or DoNotSchedule.
+zoneSpread: ScheduleAnyway
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+# More node options, such as {name: CODIS_LOG_FORMAT, value: json}.
+extraEnv: []
+
+tls:
+  # Name of a Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. The certificate must cover RELEASE.NAMESPACE.svc.
+  # Set it when you install: it requires TLS for clients, the dashboard and the servers.
+  secretName: ""
+
+# These two need the Prometheus Operator. The labels are for its selectors.
+podMonitor:
+  enabled: false
+  labels: {}
+prometheusRule:
+  enabled: false
+  labels: {}
+
+networkPolicy:
+  enabled: false
+  # NetworkPolicy peers that may reach the client port, and the dashboard and metrics. By default, the pods of this namespace.
+  clients: [{podSelector: {}}]
+  monitoring: [{podSelector: {}}]
