@@ -65,10 +65,11 @@ func Reserve(ctx context.Context, cfg *Config, log *slog.Logger) (*Ports, error)
 		}
 		*want.to = l
 	}
-	if cfg.OnlyTLS() {
-		cfg.TLS.Addr = p.Client.Addr().String()
-	}
+	onlyTLS := cfg.OnlyTLS()
 	*cfg = cfg.Bound(p.Client.Addr().String(), p.Peer.Addr().String(), p.HTTP.Addr().String())
+	if onlyTLS {
+		cfg.TLS.Addr = cfg.Addr
+	}
 	for addr, l := range map[*string]net.Listener{&cfg.TLS.Addr: p.TLS, &cfg.ClusterAddr: p.Cluster, &cfg.SentinelAddr: p.Sentinel} {
 		if l != nil {
 			*addr = l.Addr().String()

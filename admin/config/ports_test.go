@@ -161,3 +161,18 @@ func TestAddressOfAnotherMachine(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+// TestOnlyTLSSurvivesBinding uses hosts that a listener spells differently. The node would otherwise serve plaintext.
+func TestOnlyTLSSurvivesBinding(t *testing.T) {
+	t.Parallel()
+	for _, addr := range []string{"localhost:0", "[127.0.0.1]:0"} {
+		cfg := Config{Addr: addr, TLS: TLS{Addr: addr}, PeerAddr: addr, HTTPAddr: addr}
+		ports, err := Reserve(t.Context(), &cfg, slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if ports.Release(); !cfg.OnlyTLS() {
+			t.Errorf("%s: got --addr %s and --tls-addr %s", addr, cfg.Addr, cfg.TLS.Addr)
+		}
+	}
+}
