@@ -40,7 +40,8 @@ func startHTTP(t *testing.T, cfg HTTPConfig) string {
 func TestHTTP(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "codis_test"}, func() float64 { return 7 }))
-	ready := startHTTP(t, HTTPConfig{Gatherer: registry, Ready: func() (bool, string) { return true, "" }})
+	ready := startHTTP(t, HTTPConfig{Gatherer: registry, Ready: func() (bool, string) { return true, "" },
+		ServersStarted: func() error { return io.EOF }})
 	waiting := startHTTP(t, HTTPConfig{Ready: func() (bool, string) { return false, "no table yet" }, Pprof: true,
 		Health: func(context.Context) string { return "critical" }})
 	tests := []struct {
@@ -51,6 +52,7 @@ func TestHTTP(t *testing.T) {
 		{"alive", "GET", ready + "/healthz", 200, "ok\n"},
 		{"alive though not ready", "GET", waiting + "/healthz", 200, "ok\n"},
 		{"ready", "GET", ready + "/readyz", 200, "ready\n"},
+		{"servers not started", "GET", ready + "/readyz?servers", 503, "not ready: EOF\n"},
 		{"not ready", "GET", waiting + "/readyz", 503, "not ready: no table yet\n"},
 		{"the cluster's health", "GET", waiting + "/health.svg", 200, `width="92" height="20" role="img" aria-label="critical"`},
 		{"metrics", "GET", ready + "/metrics", 200, "codis_test 7\n"},

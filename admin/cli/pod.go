@@ -51,14 +51,14 @@ func podCommand() *ucli.Command {
 	}}
 }
 
-// do sends a command, and follows the task or drain that it starts.
+// do sends a command, and waits for the end of a scale.
 func (s *session) do(command ...string) error {
 	op, _, err := admin.Find(operations(), command)
 	if err != nil {
 		return err
 	}
 	s.progress(strings.Join(command, " "))
-	if op.Name == "CODIS.SCALE" || op.Sub == "DRAIN" && command[len(command)-1] != "FORCE" {
+	if op.Name == "CODIS.SCALE" {
 		return s.submitAndFollow(op, command)
 	}
 	_, err = s.send(op, command...)
@@ -196,7 +196,13 @@ func (s *session) vacatePods() error {
 			return err
 		}
 	}
-	return nil
+	_, err = s.awaitFleet(func(f admin.Fleet) []string {
+		if slices.ContainsFunc(leaving, func(node string) bool { return !machineOf(f, node).Drained }) {
+			return slices.Concat([]string{"draining " + strings.Join(leaving, ", ")}, f.Activity, f.Blocked)
+		}
+		return nil
+	})
+	return err
 }
 
 // scalePods waits for the pods that join and leave, and then scales the groups.

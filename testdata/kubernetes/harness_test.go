@@ -36,7 +36,7 @@ func newCluster(t *testing.T) *cluster {
 	c.sh("kubectl create namespace $NS && kubectl label namespace $NS pod-security.kubernetes.io/enforce=restricted")
 	t.Cleanup(func() {
 		if t.Failed() {
-			out, _ := c.try("k get pods; k get events --field-selector type=Warning; for p in $(k get pods -o name); do echo == $p; k logs --tail 25 $p; done")
+			out, _ := c.try("k get pods; k get events --field-selector type=Warning; for p in $(k get pods -o name); do echo == $p; k logs --tail 12 $p | cut -c-300; done")
 			t.Log(out)
 		}
 		t.Logf("%d acknowledged writes were checked", c.writes)

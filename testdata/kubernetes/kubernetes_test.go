@@ -36,7 +36,8 @@ func TestManifest(t *testing.T) {
 	c.sh("git show 76d12701:admin/package/kubernetes.yaml" + small)
 	c.await(4*time.Minute, "k exec codis-0 -- codis servers | grep -cw up | grep -x 3 && k exec codis-0 -- codis scale --groups 3 --replicas 1")
 	c.settle(3, 3)
-	c.step("apply the new manifest", func() { c.sh(apply + "--server-side; k rollout status statefulset codis --timeout 8m"); c.settle(3, 3) })
+	c.step("apply the new manifest", func() { c.sh(apply + "; k rollout status statefulset codis --timeout 8m"); c.settle(3, 3) })
+	c.sh(apply + "--server-side --force-conflicts")
 
 	// Every address that discovery returns must lead to the same pod from another namespace.
 	c.sh("kubectl create namespace $NS-other; kubectl -n $NS-other run client --image codis:test --command -- tini sleep 600; kubectl -n $NS-other wait --for condition=Ready --timeout 2m pod/client")
@@ -53,7 +54,7 @@ func TestManifest(t *testing.T) {
 	}
 	c.step("grow, and apply again", func() {
 		grow()
-		if out, _ := c.try(apply + "--server-side"); !strings.Contains(out, "conflict") {
+		if out, _ := c.try(apply + "--server-side"); !strings.Contains(out, ".spec.replicas") {
 			t.Fatalf("apply did not refuse to shrink the cluster: %s", out)
 		}
 		c.settle(4, 3)
@@ -87,7 +88,7 @@ func TestFaults(t *testing.T) {
 		c.sh("h codis --set resources.limits.memory=150Mi")
 		c.await(2*time.Minute, "k get pod codis-2 -o jsonpath={.spec..limits.memory} | grep 150Mi")
 		time.Sleep(75 * time.Second) // well over minReadySeconds
-		c.sh("k get statefulset codis -o jsonpath={.status.availableReplicas} | grep -x 2")
+		c.sh("k get pod codis-2 -o jsonpath={.status.containerStatuses[0].ready} | grep -x false")
 		if after := c.sh("k get pods codis-0 codis-1 -o jsonpath={.items[*].metadata.uid}{..deletionTimestamp}"); after != before {
 			t.Fatal("the update continued")
 		}

@@ -82,6 +82,7 @@ spec:
           readinessProbe: # a new pod also needs its servers, so a rolling update stops if they crash
             httpGet: {path: "/readyz?servers", port: http, scheme: {{ $scheme }}}
             periodSeconds: 2
+            timeoutSeconds: 3
             failureThreshold: 1
           livenessProbe:
             httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
