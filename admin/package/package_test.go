@@ -74,7 +74,7 @@ func TestOptionNames(t *testing.T) {
 func TestScripts(t *testing.T) {
 	t.Parallel()
 	_, script, _ := strings.Cut(read(t, "kubernetes.yaml"), "- |\n")
-	script, _, _ = strings.Cut(script, "          env:\n")
+	script, _, _ = strings.Cut(script, "          image:")
 	texts := map[string]string{"kubernetes.yaml": script}
 	for _, pattern := range []string{"*.sh", "scripts/*.sh"} {
 		files, err := filepath.Glob(pattern)

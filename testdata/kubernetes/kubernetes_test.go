@@ -60,11 +60,14 @@ func TestManifest(t *testing.T) {
 		c.settle(4, 3)
 		c.sh("sed 's/replicas: 3/replicas: 4/' admin/package/kubernetes.yaml" + small + "--server-side")
 	})
-	c.step("shrink, and grow again", func() {
-		c.sh("k exec codis-0 -- codis node drain codis-3 --all; k scale statefulset codis --replicas 3; k wait --for delete --timeout 2m pod/codis-3")
+	c.step("remove a stopped node, and grow again", func() {
+		leftovers := c.sh("k exec codis-3 -- sh -c 'echo /data/servers/*/appendonlydir'")
+		c.sh("k scale statefulset codis --replicas 3; k wait --for delete --timeout 3m pod/codis-3")
+		c.await(time.Minute, "k exec codis-0 -- codis node remove codis-3")
 		c.settle(3, 3)
 		grow()
 		c.noRestarts()
+		c.sh("k exec codis-3 -- ls " + leftovers)
 	})
 }
 
@@ -89,6 +92,7 @@ func TestFaults(t *testing.T) {
 		c.await(2*time.Minute, "k get pod codis-2 -o jsonpath={.spec..limits.memory} | grep 150Mi")
 		time.Sleep(75 * time.Second) // well over minReadySeconds
 		c.sh("k get pod codis-2 -o jsonpath={.status.containerStatuses[0].ready} | grep -x false")
+		c.sh("k logs codis-2 | grep 'it exited (signal: killed)'")
 		if after := c.sh("k get pods codis-0 codis-1 -o jsonpath={.items[*].metadata.uid}{..deletionTimestamp}"); after != before {
 			t.Fatal("the update continued")
 		}
@@ -134,7 +138,11 @@ func TestRecovery(t *testing.T) {
 	c.job("codis", "rewind", "codis rewind --yes --from "+backup)
 	c.check("codis")
 
-	c.sh("helm -n $NS uninstall codis; h new --set groups=0,backup.existingClaim=codis-backups")
+	const uninstall = "helm -n $NS uninstall codis; k wait --for delete --timeout 2m pod -l app=codis; "
+	c.sh(uninstall + "h codis")
+	c.check("codis")
+
+	c.sh(uninstall + "h new --set groups=0,backup.existingClaim=codis-backups")
 	c.job("new", "restore", "codis restore "+backup+" --groups 2")
 	c.sh("h new --set groups=2")
 	c.check("new")

@@ -91,6 +91,8 @@ func TestHookEndsWithoutQuorum(t *testing.T) {
 	if out := k.exec(0, k.quickHook()+"; true"); !strings.Contains(out, "the leader is unreachable") {
 		t.Errorf("got %s", out)
 	}
+	const vacate = "codis pod vacate --name codis --nodes 3 --groups 3 --replicas 1 --timeout 200ms"
+	k.exec(0, "! "+vacate+" && "+vacate+" --if-reachable")
 	if status, body := k.get(0, "/ok-to-stop"); status != http.StatusServiceUnavailable {
 		t.Errorf("got %d: %s", status, body)
 	}
