@@ -34,7 +34,7 @@ rm -rf context codis.tar
 install -D "$REPO/bin/codis" context/bin/codis
 c=$(b from "$policy" --pull-never $base)
 b add -q "$c" /usr/bin/true /usr/local/bin/make
-b commit "$policy" -q --rm "$c" "docker.io/library/$(awk '/AS build/ {print $2}' "$REPO/admin/package/Containerfile")"
+b commit "$policy" -q --rm "$c" "docker.io/library/$(awk '/AS build/ {print $2}' "$REPO/admin/package/Containerfile")" >/dev/null
 b bud "$policy" -q --layers --pull-never --isolation chroot --format docker -f "$REPO/admin/package/Containerfile" -t docker.io/library/codis:test context &>image.log ||
 	{ cat image.log && exit 1; }
 b push "$policy" -q docker.io/library/codis:test docker-archive:codis.tar:docker.io/library/codis:test

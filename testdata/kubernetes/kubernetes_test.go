@@ -174,8 +174,9 @@ kubectl wait --for condition=Established crd --all`)
 	// Scrape with the PodMonitor's rules, as the Prometheus Operator would. A new pod must not count as another node.
 	rules := strings.NewReplacer("targetLabel", "target_label", "sourceLabels", "source_labels").Replace(c.sh("k get podmonitor codis -o jsonpath={..relabelings}"))
 	c.must(os.WriteFile(filepath.Join(dir, "config"), fmt.Appendf(nil, `scrape_configs: [{job_name: pods, scrape_interval: 2s, scheme: https,
-  tls_config: {ca_file: ca.crt, server_name: codis.%s.svc}, kubernetes_sd_configs: [{role: pod, kubeconfig_file: %q, namespaces: {names: [%[1]s]}}],
-  relabel_configs: [{action: keep, source_labels: [__meta_kubernetes_pod_container_port_name], regex: http}, %[3]s}]`, c.namespace, os.Getenv("KUBECONFIG"), rules[1:]), 0o600))
+  tls_config: {ca_file: ca.crt, server_name: codis.%s.svc}, file_sd_configs: [{files: [pods.yml]}], relabel_configs: %s}]`, c.namespace, rules), 0o600))
+	discover := `k get pods -l app=codis -o go-template='{{range .items}}- {targets: ["{{.status.podIP}}:39000"], labels: {__meta_kubernetes_pod_name: {{.metadata.name}} }}{{"\n"}}{{end}}' >` + dir + "/pods.yml"
+	c.sh(discover)
 	prometheus := exec.CommandContext(t.Context(), "prometheus", "--config.file", dir+"/config", "--storage.tsdb.path", dir+"/data", "--web.listen-address", "127.0.0.1:9090")
 	c.must(prometheus.Start())
 	t.Cleanup(func() { _ = prometheus.Wait() })
@@ -183,6 +184,7 @@ kubectl wait --for condition=Established crd --all`)
 	c.await(time.Minute, fmt.Sprintf(query, "count(go_goroutines)", 3))
 	c.sh("k delete pod codis-2")
 	c.settle(3, 3)
+	c.sh(discover)
 	c.await(time.Minute, fmt.Sprintf(query, "count(changes(process_start_time_seconds[1h]) > 0)", 1))
 	c.sh(fmt.Sprintf(query, "count(last_over_time(codis_build_info[1h]))", 3))
 	c.sh(client + "--tls --cacert /tls/ca.crt GET a | grep -x b")

@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -28,6 +29,9 @@ import (
 // TestKubernetesManifest runs the manifest's commands with its environment. Each pod is a directory and a loopback address.
 func TestKubernetesManifest(t *testing.T) {
 	t.Parallel()
+	var other sync.WaitGroup
+	defer other.Wait()
+	other.Go(func() { t.Run("PodsLeaveAndReturn", testPodsLeaveAndReturn) }) // it mostly waits, so it shares this test's slot
 	k := newKubelet(t)
 	pods := []*child.Process{k.start(0), k.start(1), k.start(2)}
 	k.settle()

@@ -9,9 +9,8 @@ import (
 	"codis/admin/node/internal/nodetest"
 )
 
-// TestPodsLeaveAndReturn runs the chart's hooks for growing and shrinking, and then stops all pods.
-func TestPodsLeaveAndReturn(t *testing.T) {
-	t.Parallel()
+// testPodsLeaveAndReturn runs the chart's hooks for growing and shrinking, and then stops all pods.
+func testPodsLeaveAndReturn(t *testing.T) {
 	k := newKubelet(t)
 	const size = " --name codis --groups 2 --replicas 1 --nodes "
 	pods := []*child.Process{k.start(0), k.start(1), k.start(2), k.start(3)}
