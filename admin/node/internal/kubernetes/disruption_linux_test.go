@@ -76,7 +76,9 @@ func TestPodWithOnlyGoodCopyIsProtected(t *testing.T) {
 		t.Fatalf("the hook did not wait:\n%s", out)
 	}
 	k.exec(replica, "codis server start")
-	if !hook.Succeeded() || !strings.Contains(hook.Output(), "switch over") {
+	// The hook's progress lines are polled, and can miss a fast switchover.
+	if !hook.Succeeded() || !strings.Contains(k.exec(replica, "codis servers | grep -w master"), fmt.Sprint("codis-", replica)) ||
+		!strings.Contains(k.exec(replica, "codis history 200"), "switchover") {
 		t.Fatalf("the hook did not hand over the master:\n%s", hook.Output())
 	}
 	k.awaitGuard(http.StatusServiceUnavailable, fmt.Sprintf("node codis-%d must stay up", replica))
