@@ -90,7 +90,7 @@ func setupCommand(c *ucli.Command, run func(context.Context, *session, setup.Req
 
 // nodeOptionFlags returns the flags of codis start that setup passes on. Only the first node chooses the passwords.
 func nodeOptionFlags(first bool) (flags []ucli.Flag) {
-	own := []string{config.FileFlag, "join", "bootstrap-expect", "secret", "secret-file", "token", "token-file", "reload-socket"}
+	own := []string{config.FileFlag, "join", "bootstrap-expect", "secret", "secret-file", "token", "token-file", "reload-socket", "rejoin"}
 	defaults := map[string]string{"id": "the host name", "addr": "this machine's address, port 19000", "dir": "/var/lib/codis, or data beside another --config",
 		"servers": "3", "password": "generated", "admin-password": "generated", "admin-password-file": "generated"}
 	for _, flag := range config.Flags() {
