@@ -223,13 +223,16 @@ func TestSlowAutomaticJob(t *testing.T) {
 	a.want("EVAL return(redis.call('incr',KEYS[1])) 2 q:a q:d", "TRYAGAIN", "nothing was run")
 	a.await("the job", func(s *topology.State) bool { _, running := s.AutomaticJob(); return running })
 	a.want("MULTI; INCR q:a; INCR other; EXEC", "TRYAGAIN", "nothing was run")
-	migrated := make(chan string)
-	go func() { migrated <- a.do("CODIS.MIGRATE 0 9 2") }()
-	a.want("CODIS.CONFIG SET migrate-keys-per-second 0 hold-deadline 15s")
-	if reply := <-migrated; strings.Trim(reply, "0123456789") != "" {
-		t.Errorf("the migration did not wait for the rule: %s", reply)
-	}
+
+	// The jobs now last about a second, and the operator's commands wait for them.
+	a.want("CODIS.CONFIG SET migrate-keys-per-second 100")
+	nodetest.WaitDone(t, a.addr, a.job("CODIS.MIGRATE 0 0 2"))
 	a.want("EVAL return(redis.call('incr',KEYS[1])) 2 q:a q:d", "1")
+	nodetest.Binary(t)
+	a.fill("r:", 400, "v")
+	a.do("EVAL return(1) 2 r:1 r:2")
+	a.await("the job", func(s *topology.State) bool { return len(s.Rules) == 2 })
+	nodetest.WantExit(t, 0, "", "backup", t.TempDir()+"/backup", "--addr", a.addr)
 }
 
 func TestAutomaticRuleInterruptsMigration(t *testing.T) {
