@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -96,14 +95,22 @@ func (s *Server) RestartWith(tb testing.TB, args ...string) {
 // Pause stops the process with SIGSTOP. Its port still accepts connections but nothing replies.
 func (s *Server) Pause(tb testing.TB) {
 	tb.Helper()
-	s.signal(tb, syscall.SIGSTOP)
-	if runtime.GOOS != "linux" { // no /proc to check
-		return
+	Freeze(tb, s.PID())
+}
+
+// Freeze sends SIGSTOP to a process, and waits until all of its threads have stopped. On a busy machine they could otherwise still serve
+// a request.
+func Freeze(tb testing.TB, pid int) {
+	tb.Helper()
+	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
+		tb.Fatalf("stop process %d: %v", pid, err)
 	}
-	// On a busy machine it could otherwise serve a request before the signal arrives.
-	WaitFor(tb, "the paused redis-server to stand still", func() bool {
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", s.PID()))
-		return err != nil || strings.Contains(string(stat), ") T ")
+	WaitFor(tb, "the process to stop", func() bool {
+		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid)) // none on systems other than Linux
+		return !slices.ContainsFunc(threads, func(path string) bool {
+			stat, err := os.ReadFile(path)
+			return err == nil && !strings.Contains(string(stat), ") T ") && !strings.Contains(string(stat), ") Z ")
+		})
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
 )
 
 func TestWaitNamesFrozenNode(t *testing.T) {
@@ -13,7 +14,7 @@ func TestWaitNamesFrozenNode(t *testing.T) {
 	s := nodetest.NewSite(t, 0, 1, 0)
 	s.Run("config set lease 3s")
 	s.Run("scale --groups 1 --replicas 0")
-	nodetest.Must(t, syscall.Kill(s.Nodes["n2"].PID(), syscall.SIGSTOP))
+	resptest.Freeze(t, s.Nodes["n2"].PID())
 	nodetest.WaitFor(t, "the node's report to expire", func() error {
 		_, out := nodetest.RunBinary(t, "servers", "--json", "--addr", s.Nodes["n1"].Addr)
 		return nodetest.Lacks(out, `"up": false`)

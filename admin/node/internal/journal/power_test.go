@@ -11,7 +11,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -139,7 +138,7 @@ func (c *cluster) disturb(servers []server, random *rand.Rand) (done []string) {
 		done = append(done, fmt.Sprint(action, " ", v.Role, " ", v.Group))
 	}
 	if v := servers[random.IntN(len(servers))]; v.Role == "replica" {
-		v.signal(c.T, syscall.SIGSTOP)
+		resptest.Freeze(c.T, *v.PID)
 		done = append(done, fmt.Sprint("freeze replica ", v.Group))
 	}
 	time.Sleep(time.Duration(random.IntN(1200)) * time.Millisecond) // see above
@@ -201,7 +200,7 @@ func TestJournalOutlivesWrongDecisions(t *testing.T) {
 	for round := range 2 {
 		servers := c.servers()
 		c.quiesce(servers...)
-		servers[1].signal(t, syscall.SIGSTOP)
+		resptest.Freeze(t, *servers[1].PID)
 		for i := range 20 {
 			written = append(written, fmt.Sprint("key:", round, ":", i))
 			if c.do("SET", written[len(written)-1], "v"); i == 10*round+5 {

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 
 	"codis/admin"
@@ -45,14 +44,14 @@ var restarts = map[string]restart{
 	}},
 	"damaged master and stale replica": {keys: 1000, kept: 1, replicaWins: true, rollback: true, cut: func(c *cluster, master, replica server) {
 		c.rewrite(master)
-		replica.signal(c.T, syscall.SIGSTOP)
+		resptest.Freeze(c.T, *replica.PID)
 		c.do("SET", "lost", "v")
 		c.quiesce(master)
 		c.powerOff()
 		nodetest.Must(c.T, os.Truncate(master.files("base")[0], 100))
 	}},
 	"rewrite and flush with a stale replica": {keys: 0, cut: func(c *cluster, master, replica server) {
-		replica.signal(c.T, syscall.SIGSTOP)
+		resptest.Freeze(c.T, *replica.PID)
 		c.Direct(master.Addr, "EVAL", "redis.call('SELECT',1) for i=1,1000 do redis.call('SET','k'..i,i) end", "0")
 		c.rewrite(master)
 		c.do("FLUSHDB")
@@ -62,7 +61,7 @@ var restarts = map[string]restart{
 		c.Direct(master.Addr, "CONFIG", "SET", "rdb-key-save-delay", "100000")
 		c.Direct(master.Addr, "BGREWRITEAOF")
 		c.awaitHeartbeat(master, replica)
-		replica.signal(c.T, syscall.SIGSTOP)
+		resptest.Freeze(c.T, *replica.PID)
 		c.do("SET", "a", "v")
 		c.do("SET", "b", "v")
 		c.powerOff()

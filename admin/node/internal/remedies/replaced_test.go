@@ -47,7 +47,7 @@ func successorLost(t *testing.T) *operator {
 	o.admin("CODIS.SITE STANDBY west")
 	o.admin("CODIS.GROUP ATTACH 1 %s SITE west", servers[1].Addr)
 	nodetest.WaitText(t, west.Addr, "CODIS.JSON CODIS.SITES", `"connected":true`)
-	nodetest.Must(t, east.Signal(syscall.SIGSTOP))
+	resptest.Freeze(t, east.PID())
 	servers[0].Pause(t) // otherwise the promotion is a switchover
 	nodetest.WaitFor(t, "the takeover", func() error {
 		_, err := nodetest.Try(t, west.Addr, "CODIS.SITE", "PROMOTE", "west", "FORCE")

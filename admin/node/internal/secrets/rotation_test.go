@@ -373,7 +373,7 @@ func TestRemovedMachineGetsNoWrites(t *testing.T) {
 		})
 	}
 
-	nodetest.Must(t, syscall.Kill(int(*frozen.PID), syscall.SIGSTOP))
+	resptest.Freeze(t, int(*frozen.PID))
 	t.Cleanup(func() { _ = syscall.Kill(int(*frozen.PID), syscall.SIGKILL) })
 	s.Nodes[others[0].Node].Kill()
 	s.Run("node remove --force " + others[0].Node)

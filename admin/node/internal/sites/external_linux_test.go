@@ -346,7 +346,7 @@ func TestPromotionAfterQuorumRecovery(t *testing.T) {
 	nodetest.WaitText(t, last.Addr, "CODIS.SECRETS", "FORCE does not skip site east")
 
 	// The old site has removed the standby's nodes meanwhile, so it needs an address.
-	nodetest.Must(t, last.Signal(syscall.SIGSTOP))
+	resptest.Freeze(t, last.PID())
 	c.east.Start(t)
 	for _, p := range c.west {
 		nodetest.Retry(t, c.east.Addr, "CODIS.NODE", "REMOVE", p.ID, "FORCE")

@@ -8,6 +8,7 @@ import (
 	"codis/admin"
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 )
 
 // The old site can reach the new one's servers, but not its node.
@@ -20,7 +21,7 @@ func TestOldSiteStopsWhenItSeesItsSuccessor(t *testing.T) {
 	nodetest.WaitText(t, west.Addr, "CODIS.HISTORY", "boss")
 	c.awaitReplicated()
 	boss := nodetest.Connect(t, resp.ClientOptions{Addr: west.Addr, User: "boss", Password: "pw"})
-	nodetest.Must(t, c.east.Signal(syscall.SIGSTOP))
+	resptest.Freeze(t, c.east.PID())
 
 	t.Log("without a lease, a user's admin role may have been revoked")
 	nodetest.WaitText(t, west.Addr, "CODIS.INFO LOCAL", "codis_lease_left_ms:0")
@@ -32,7 +33,7 @@ func TestOldSiteStopsWhenItSeesItsSuccessor(t *testing.T) {
 
 	codis(t, 0, west.Addr, "site promote west --force")
 	nodetest.FillKeys(t, west.Addr, 200)
-	nodetest.Must(t, west.Signal(syscall.SIGSTOP))
+	resptest.Freeze(t, west.PID())
 	c.masters[0].Do(t, "REPLICAOF", "127.0.0.1", "0") // as a promotion does with an old master that it can reach
 	nodetest.Must(t, c.east.Signal(syscall.SIGCONT))
 	nodetest.AwaitWarning(t, east, "site-superseded", c.standby[0].Addr)

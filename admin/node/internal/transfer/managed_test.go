@@ -343,7 +343,7 @@ func TestSupersededRestoreChangesNothing(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	dir, s := externalBackup(t, 2, slowKeys, 10), nodetest.NewSite(t, 1)
 	cmd, hurry := startSlowRestore(s, dir, "--groups", "1")
-	cmd.Signal(syscall.SIGSTOP)
+	resptest.Freeze(t, cmd.PID())
 	hurry()
 	s.Run("restore " + dir + " --groups 1")
 	nodetest.Do(t, s.Addrs(), "SET", "new", "write")
