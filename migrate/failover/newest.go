@@ -54,7 +54,7 @@ func (e evidence) judge() verdict {
 		return e.wait("master-empty", "the files of %s are damaged (%s) and were kept, and no other server has the data", e.damaged().addr, e.damaged().at.Tail.Damage)
 	case best.addr == master.addr:
 		return verdict{winner: master.addr, rollback: e.rollback(master), why: fmt.Sprintf(
-			"its master %s has restarted%s, and no other server has newer data; any writes that it had not saved are lost", master.addr, e.keysText(master))}
+			"its master %s has restarted%s, and no other server is known to have newer data; any writes that it had not saved are lost", master.addr, e.keysText(master))}
 	case e.eligible(best) != nil:
 		return e.wait("master-empty", "%s has newer data but cannot be promoted automatically (%v)", best.addr, e.eligible(best))
 	case !automatic:

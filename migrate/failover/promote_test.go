@@ -113,7 +113,7 @@ func TestMasterRestartedAsReplicaIsRestored(t *testing.T) {
 		t.Errorf("group %+v, history:\n%s", g, c.history())
 	}
 	c.waitFollows(c.first.Addr)
-	if got := c.first.Do(t, "GET", "later"); got != "x" || !strings.Contains(c.history(), "no other server has newer data") {
+	if got := c.first.Do(t, "GET", "later"); got != "x" || !strings.Contains(c.history(), "no other server is known to have newer data") {
 		t.Errorf("the old master has %q, history:\n%s", got, c.history())
 	}
 }
@@ -170,7 +170,7 @@ func TestSwappedRolesAfterRestartLoseNothing(t *testing.T) {
 	for _, s := range c.servers {
 		s.Want(t, "v", "GET", "key7")
 	}
-	if !strings.Contains(c.history(), "no other server has newer data") {
+	if !strings.Contains(c.history(), "no other server is known to have newer data") {
 		t.Errorf("group %+v, history:\n%s", g, c.history())
 	}
 }

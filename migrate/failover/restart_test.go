@@ -55,7 +55,7 @@ func TestMasterRestartedWithItsDataStays(t *testing.T) {
 	c.waitFollows(replica.Addr)
 	replica.Want(t, "v", "GET", "key7")
 	replica.Restart(t)
-	for _, event := range []string{"its master " + c.first.Addr + " has restarted, and no other server has newer data", "its replica " + replica.Addr + " has restarted"} {
+	for _, event := range []string{"its master " + c.first.Addr + " has restarted, and no other server is known to have newer data", "its replica " + replica.Addr + " has restarted"} {
 		c.wait(event, func(topology.Group) bool { return strings.Contains(c.history(), event) })
 		if n := strings.Count(c.history(), event); n != 1 {
 			t.Errorf("recorded %d times:\n%s", n, c.history())

@@ -29,6 +29,8 @@ type write struct {
 	sent, acked      time.Time
 	// excused is set if the documentation allows its loss. durable is set while durability-replicas protects it.
 	excused, durable bool
+	// keptAt is the address of a replica that has the write, and whose kept copy excuses its loss.
+	keptAt string
 }
 
 // ledger records the writes, and decides from the servers' actual contents which of them may be lost.
@@ -210,12 +212,14 @@ func (w *world) observe(s *topology.State) {
 	for _, change := range s.History {
 		if change.Epoch > was.Epoch {
 			w.log("#", fmt.Sprint(change.Epoch, " ", change.What))
+			w.noteKeptCopy(change.What)
 		}
 	}
 	for id, g := range s.Groups {
 		before := was.Groups[id]
 		if before.Promotion != nil && g.Promoted == before.Promotion.Epoch {
 			w.promoted(before, *before.Promotion)
+			w.noteUnordered(before)
 		}
 		if p := g.Promotion; p != nil && (before.Promotion == nil || before.Promotion.Epoch != p.Epoch) {
 			w.awaitPromotion(g)
@@ -225,6 +229,27 @@ func (w *world) observe(s *topology.State) {
 		if view := transitions[kind]; view != nil && view(s) != view(was) {
 			w.fire(kind)
 		}
+	}
+}
+
+// noteUnordered marks the writes that a restarted master lacks, if only a replica whose base file has the last heartbeat has them.
+// The master then wins (exceptions.md).
+func (w *world) noteUnordered(g topology.Group) {
+	for _, v := range w.ledger.writes {
+		holders := slices.DeleteFunc(w.members(g.Local()), func(s *server) bool { has, _ := s.has(v); return !has })
+		if g.Promotion.To == g.Master && len(holders) == 1 && holders[0] != w.servers[g.Master] && holders[0].FromBase(fence.HeartbeatKey) {
+			v.keptAt = holders[0].m.addr(portOf(holders[0]))
+		}
+	}
+}
+
+// noteKeptCopy excuses the writes that a history entry reports as saved in a kept copy.
+func (w *world) noteKeptCopy(entry string) {
+	if !strings.Contains(entry, " kept in copy ") {
+		return
+	}
+	for _, v := range w.ledger.writes {
+		v.excused = v.excused || v.keptAt != "" && strings.Contains(entry, " of "+v.keptAt+" ")
 	}
 }
 

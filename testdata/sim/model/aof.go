@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc64"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -34,6 +35,8 @@ type appendOnly struct {
 	baseSize, size, durable int64
 	unsynced                map[key]int64
 	syncing                 bool
+	// inherited is the content of the base file when the server started.
+	inherited keyspace
 	// stale is set while the files have other data than the server, after a full synchronization.
 	stale      bool
 	rewriting  int
@@ -74,7 +77,7 @@ func (s *Server) openAOF(dir string) error {
 		}
 		if a.sequence = max(a.sequence, number(fields[3])); fields[5] == "b" {
 			s.data, a.base, a.baseSize = decodeSnapshot(text), fields[1], int64(len(text))
-			a.loaded = len(s.data)
+			a.loaded, a.inherited = len(s.data), maps.Clone(s.data)
 		} else {
 			a.incr, a.size = fields[1], s.replay(text)
 		}

@@ -9,6 +9,8 @@ import (
 	"io"
 	"maps"
 	"net"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -164,6 +166,10 @@ func (s *Server) load(snapshot []byte, replID string, offset int64) {
 	}
 	s.data, s.received, s.dirty = maps.Clone(next), s.received+len(snapshot), 0
 	s.replID, s.replID2, s.offset, s.offset2, s.backlog, s.masterDB = replID, "", offset, -1, nil, 0
+	if s.aof.dir != "" { // the journal tells a full synchronization from a rewrite by this file
+		path := filepath.Join(filepath.Dir(s.aof.dir), "dump.rdb")
+		_ = errors.Join(os.WriteFile(path, snapshot, 0o600), os.Chtimes(path, s.now(), s.now())) // the directory may be lost
+	}
 	s.aof.close() // the old files stay in the manifest until the rewrite has finished
 	s.bgRewrite(nil, nil)
 }

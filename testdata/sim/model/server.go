@@ -152,6 +152,14 @@ func (s *Server) Get(name string) (value string, synced bool) {
 	return value, exists && s.aof.synced(key{0, name})
 }
 
+// FromBase reports whether a key still has the value that the server loaded from its AOF's base file.
+func (s *Server) FromBase(name string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	value, loaded := s.aof.inherited[key{0, name}]
+	return loaded && value == s.data[key{0, name}]
+}
+
 // Role reports whether the server is a master, and since when it has been a connected replica.
 func (s *Server) Role() (master bool, linked time.Time) {
 	s.mu.Lock()
