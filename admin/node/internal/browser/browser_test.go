@@ -41,30 +41,40 @@ func screenshotDir(tb testing.TB) string {
 	return tb.TempDir()
 }
 
-// startBrowser starts a headless Chromium that is stopped when the test ends.
-func startBrowser(tb testing.TB) context.Context {
-	tb.Helper()
+// browser is the headless Chromium in which all tests open their pages.
+var browser context.Context
+
+func TestMain(m *testing.M) {
+	if err := withBrowser(func() { m.Run() }); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+func withBrowser(run func()) error {
 	path, err := exec.LookPath("chromium")
 	if err != nil {
-		tb.Fatalf("chromium is needed: testdata/install.sh chromium: %v", err)
+		return fmt.Errorf("chromium is needed: testdata/install.sh chromium: %w", err)
 	}
-	options := []chromedp.ExecAllocatorOption{chromedp.ExecPath(path), chromedp.UserDataDir(tb.TempDir()),
-		chromedp.WSURLReadTimeout(nodetest.Timeout)}
+	options := []chromedp.ExecAllocatorOption{chromedp.ExecPath(path), chromedp.WSURLReadTimeout(nodetest.Timeout)}
 	if os.Geteuid() == 0 { // Chromium refuses to run as root with its sandbox enabled
 		options = append(options, chromedp.NoSandbox)
 	}
 	for _, flag := range []string{"headless", "disable-gpu", "disable-quic", "no-first-run", "disable-background-networking",
-		"disable-component-update", "disable-sync", "disable-dev-shm-usage", "mute-audio", "hide-scrollbars"} {
+		"disable-component-update", "disable-sync", "disable-dev-shm-usage", "mute-audio", "hide-scrollbars",
+		"disable-background-timer-throttling", "disable-backgrounding-occluded-windows", "disable-renderer-backgrounding"} {
 		options = append(options, chromedp.Flag(flag, true))
 	}
 	allocator, end := chromedp.NewExecAllocator(context.Background(), options...)
-	tb.Cleanup(end)
+	defer end()
 	ctx, stop := chromedp.NewContext(allocator)
-	tb.Cleanup(stop)
+	defer stop()
 	if err := chromedp.Do(ctx); err != nil {
-		tb.Fatalf("start %s: %v", path, err)
+		return fmt.Errorf("start %s: %w", path, err)
 	}
-	return ctx
+	browser = ctx
+	run()
+	return nil
 }
 
 // page is a browser tab with isolated storage. It records unexpected behavior of the dashboard.
@@ -83,7 +93,7 @@ type page struct {
 }
 
 // openPage opens a node's dashboard. Any problems that the page records fail the test during cleanup.
-func openPage(tb testing.TB, browser context.Context, host string) *page {
+func openPage(tb testing.TB, host string) *page {
 	tb.Helper()
 	ctx, end := chromedp.NewContext(browser, chromedp.WithNewBrowserContext())
 	tb.Cleanup(end)
@@ -94,9 +104,13 @@ func openPage(tb testing.TB, browser context.Context, host string) *page {
 	for domain, enable := range map[string]func() error{
 		"network": func() error { return call(ctx, network.Enable, network.EnableParams{}) },
 		"log":     func() error { return call(ctx, log.Enable, struct{}{}) },
+		// Another test's page must not take the focus.
+		"focus": func() error {
+			return call(ctx, emulation.SetFocusEmulationEnabled, emulation.SetFocusEmulationEnabledParams{Enabled: true})
+		},
 	} {
 		if err := enable(); err != nil {
-			tb.Fatalf("listen to the %s: %v", domain, err)
+			tb.Fatalf("enable the %s: %v", domain, err)
 		}
 	}
 	p.run("open", chromedp.EmulateViewport(1600, 1000), chromedp.Navigate("http://"+host+"/"))

@@ -41,7 +41,7 @@ func TestPageCertificates(t *testing.T) {
 	managed := nodetest.Attached(s.Settled().Machines...)[0].Addr
 
 	_, metrics := nodetest.Get(t, "http://"+n1.HTTP+"/metrics")
-	p := openPage(t, startBrowser(t), n1.HTTP)
+	p := openPage(t, n1.HTTP)
 	p.clickOn(`document.querySelector(".health summary")`) // expand the notices
 	for addr, days := range map[string]int{external: 9, managed: 5} {
 		sample := regexp.MustCompile(`codis_server_certificate_expires_timestamp_seconds\{.*"` + addr + `"\} (.*)`).FindStringSubmatch(metrics)

@@ -21,7 +21,7 @@ func TestPageImports(t *testing.T) {
 	old.Stop(0)
 
 	c := nodetest.NewCluster(t, 1)
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.see("There are no servers yet.")
 	p.visit("groups")
 	p.click("Import a topology…")

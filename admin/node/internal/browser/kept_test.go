@@ -19,7 +19,7 @@ func TestPageKeptCopies(t *testing.T) {
 	master.Do(t, "SET", "k5", "v")
 	master.Kill()
 	g.Start(0)
-	p := openPage(t, startBrowser(t), g.HTTP(0))
+	p := openPage(t, g.HTTP(0))
 	p.visit("groups")
 	p.see("Down")
 	p.click("Promote… " + replica.Addr)

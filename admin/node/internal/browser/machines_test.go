@@ -15,7 +15,7 @@ func TestPageManagesMachines(t *testing.T) {
 	t.Parallel()
 	s := nodetest.NewSite(t, 3, 3)
 	first := s.Nodes["n1"]
-	p := openPage(t, startBrowser(t), first.HTTP)
+	p := openPage(t, first.HTTP)
 	p.allowFailedRequests(true) // an election can fail a request
 	p.click("Go to Machines")
 

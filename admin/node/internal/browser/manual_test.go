@@ -13,7 +13,7 @@ import (
 func TestManualInTheBrowser(t *testing.T) {
 	t.Parallel()
 	c := nodetest.NewCluster(t, 1)
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.click("Manual")
 	p.wait("the manual", `location.pathname === "/docs/" && !!document.querySelector(".manual h1")`)
 	for i, d := range docs.Pages() {

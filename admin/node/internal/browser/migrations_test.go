@@ -24,7 +24,7 @@ func openTwoGroups(t *testing.T) (p *page, c *nodetest.Cluster, one, two *respte
 	one, two = resptest.StartRedis(t), resptest.StartRedis(t)
 	c = nodetest.NewCluster(t, 1, []string{one.Addr}, []string{two.Addr})
 	nodetest.FillKeys(t, c.Addr(0), 3000)
-	p = openPage(t, startBrowser(t), c.HTTP(0))
+	p = openPage(t, c.HTTP(0))
 	p.see("All slots are served")
 	return p, c, one, two
 }
@@ -97,7 +97,7 @@ func TestPageChangesConfiguration(t *testing.T) {
 	t.Parallel()
 	one, two, three := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 2)
-	p := openPage(t, startBrowser(t), c.HTTP(1)) // a follower, which forwards changes to the leader
+	p := openPage(t, c.HTTP(1)) // a follower, which forwards changes to the leader
 	p.see("There are no servers yet.")
 	p.visit("groups")
 	p.allowFailedRequests(true) // rejections count as failed requests

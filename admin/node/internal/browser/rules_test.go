@@ -14,7 +14,7 @@ func TestPageManagesRules(t *testing.T) {
 	t.Parallel()
 	c := nodetest.NewCluster(t, 1, []string{resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
 	nodetest.FillKeys(t, c.Addr(0), 300)
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.visit("slots")
 	p.click("Add rule…")
 	p.fill("f-name", "jobs")
@@ -45,7 +45,7 @@ func TestPageSuggestsRules(t *testing.T) {
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "ADD", "2", resptest.StartRedis(t).Addr)
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "colocate", "suggest")
 	nodetest.Do(t, c.Addr(0), "MSETNX", "rq:job:1", "a", "rq:queue", "b")
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.visit("slots")
 	if got, want := strings.TrimSpace(p.copyCommand()), "CODIS.COLOCATE ADD rq PREFIX rq:"; got != want {
 		t.Errorf("copied %q, want %q", got, want)

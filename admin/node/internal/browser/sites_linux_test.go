@@ -24,8 +24,7 @@ func TestPageSites(t *testing.T) {
 	s.Run("scale --groups 2 --replicas 0")
 	nodetest.FillKeys(t, east.Addr, 100)
 
-	browser := startBrowser(t)
-	p := openPage(t, browser, east.HTTP)
+	p := openPage(t, east.HTTP)
 	p.allowFailedRequests(true) // elections, and the restart at the end
 	p.click("Sites")
 	p.click("Make standby… site west")
@@ -49,7 +48,7 @@ func TestPageSites(t *testing.T) {
 
 	wan.Cut()
 	job := nodetest.Do(t, west.Addr, "CODIS.MIGRATE", "0", "9", "2").Int
-	primary := openPage(t, browser, west.HTTP)
+	primary := openPage(t, west.HTTP)
 	primary.visit("jobs")
 	skip := `document.querySelector("button[aria-label^='Skip standby']")`
 	primary.wait("the job to wait for the standby", skip)
@@ -73,7 +72,7 @@ func TestPageSites(t *testing.T) {
 
 func TestForcedPromotionAfterQuorumRecovery(t *testing.T) {
 	t.Parallel()
-	browser, s := startBrowser(t), nodetest.NewSite(t, 1)
+	s := nodetest.NewSite(t, 1)
 	west := s.Add(1, "--site", "west")
 	s.Run("scale --groups 1 --replicas 0")
 	s.Run("site standby west")
@@ -82,7 +81,7 @@ func TestForcedPromotionAfterQuorumRecovery(t *testing.T) {
 	nodetest.WantExit(t, 0, "", "recover", "--dir", west.Dir, "--yes")
 	west.Start(t)
 	west.WaitLease(t)
-	p := openPage(t, browser, west.HTTP)
+	p := openPage(t, west.HTTP)
 	p.visit("sites")
 	p.click("Force promotion… site west")
 	p.submitUntil("Show what will be lost", find("Accept these losses"))

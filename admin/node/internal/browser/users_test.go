@@ -28,7 +28,7 @@ func TestPageUsersAndKeys(t *testing.T) {
 		_, rule := c.Nodes[0].Store().State().Placement().Locate(0, []byte("shop:1"))
 		return rule != nil
 	})
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.allowFailedRequests(true) // a rejection counts as a failed request
 	p.logIn("admin", "sesame")
 	p.visit("users")
@@ -92,7 +92,7 @@ func TestPageListsClientsOfAllNodes(t *testing.T) {
 	for range 210 {
 		nodetest.Connect(t, resp.ClientOptions{Addr: c.Addr(1), Name: "worker"})
 	}
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.visit("clients")
 	p.see("200 of 212 connections")
 	p.fill("filter", "APP-")

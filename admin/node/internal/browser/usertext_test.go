@@ -120,7 +120,7 @@ func TestUserTextStaysText(t *testing.T) {
 	o := outputs{t, addr, resptest.StartRedis(t, resptest.WithFile)}
 	nodetest.Do(t, addr, "CODIS.GROUP", "ADD", "2", resptest.StartRedis(t).Addr)
 	nodetest.Do(t, addr, "CODIS.CONFIG", "SET", "colocate", "suggest", "script-keys", "deny", "slowlog-log-slower-than", "1us")
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.allowFailedRequests(true) // reloading aborts requests
 	suggested := 0
 	for _, name := range hostileNames(rand.New(rand.NewPCG(33, 4)), 12) {

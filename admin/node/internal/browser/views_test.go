@@ -27,7 +27,7 @@ func TestPageLayoutOnLaptop(t *testing.T) {
 	t.Parallel()
 	master := resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 1, []string{master.Addr, resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.setViewport(viewport{1400, "light"})
 	p.wait("one row of tiles", `new Set([...document.querySelectorAll(".tile")].map((el) => el.offsetTop)).size === 1`)
 	p.wait("legends", `document.querySelectorAll(".chart .legend .stroke").length === 6`)
@@ -57,7 +57,7 @@ func TestPageLogin(t *testing.T) {
 	cfg := nodetest.NewConfig(t)
 	cfg.ID, cfg.Password = "n1", "sesame"
 	c := nodetest.NewClusterOf(t, cfg)
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.see("Use the admin password or a cluster user.")
 	dir := screenshotDir(t)
 	p.check("login")
@@ -99,7 +99,7 @@ func TestPageLogin(t *testing.T) {
 // BenchmarkFirstPaint measures the time from navigation to the dashboard's first paint.
 func BenchmarkFirstPaint(b *testing.B) {
 	c := nodetest.NewCluster(b, 1)
-	p := openPage(b, startBrowser(b), c.HTTP(0))
+	p := openPage(b, c.HTTP(0))
 	address := eval[string](p, "location.href")
 	const firstPaint = `performance.getEntriesByName("first-contentful-paint")[0]`
 	total := 0.0
@@ -117,7 +117,7 @@ func TestPageSlots(t *testing.T) {
 	t.Parallel()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 1, []string{one.Addr}, []string{two.Addr})
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.see("All slots are served")
 	p.visit("slots")
 	cells := eval[int](p, `document.querySelectorAll("[role=gridcell]").length`)
@@ -164,7 +164,7 @@ func TestPageEscapesNames(t *testing.T) {
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "ZONE", "1", two.Addr, evil)
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "backend-user", evil)
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "backend-user", "")
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.see("All slots are served")
 	for _, view := range []string{"groups", "history"} {
 		p.visit(view)
@@ -202,7 +202,7 @@ func TestPageEscapesNames(t *testing.T) {
 func TestPageLosesItsNode(t *testing.T) {
 	t.Parallel()
 	c := nodetest.NewCluster(t, 3)
-	p := openPage(t, startBrowser(t), c.HTTP(1))
+	p := openPage(t, c.HTTP(1))
 	p.see("There are no servers yet.")
 	p.allowFailedRequests(true)
 	c.Stop(1)
@@ -234,7 +234,7 @@ func TestPageWithoutEvents(t *testing.T) {
 		defer response.Body.Close()
 		taken = response.StatusCode == http.StatusServiceUnavailable
 	}
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.allowFailedRequests(true)
 	p.see("Live updates are unavailable.")
 	p.see("There are no servers yet.")
@@ -248,7 +248,7 @@ func TestPageServers(t *testing.T) {
 	t.Parallel()
 	master, replica, other := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 1, []string{master.Addr, replica.Addr}, []string{other.Addr})
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.see("All slots are served")
 	p.visit("groups")
 	state := func(addr, want string) {
@@ -299,7 +299,7 @@ func TestPageAccessibility(t *testing.T) {
 	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "hot-key-cache", "1mb")
 	nodetest.FillKeys(t, c.Addr(0), 20_000)
 	dir := screenshotDir(t)
-	p := openPage(t, startBrowser(t), c.HTTP(0))
+	p := openPage(t, c.HTTP(0))
 	p.see("All slots are served")
 	// Check the views with a slow job in progress and one master down.
 	nodetest.Do(t, c.Addr(0), "CODIS.MIGRATE", "64", "127", "2", "KEYS", "1")

@@ -86,7 +86,7 @@ type worker struct {
 
 // session sends pipelines on one connection until it fails. It returns an error only for an incorrect reply.
 func (w *worker) session(ctx context.Context) error {
-	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: w.addrs[w.random.IntN(len(w.addrs))], DialTimeout: time.Second, Timeout: 5 * time.Second})
+	client, err := resp.Dial(ctx, resp.ClientOptions{Addr: w.addrs[w.random.IntN(len(w.addrs))], DialTimeout: time.Second, Timeout: time.Second})
 	if err != nil {
 		return pause(ctx)
 	}
