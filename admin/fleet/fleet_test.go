@@ -134,7 +134,7 @@ func TestSlowStepDelaysOnlyItsGroup(t *testing.T) {
 	}
 }
 
-func TestRemovedNodeKeepsClusterUnsettled(t *testing.T) {
+func TestRemovalsKeepClusterUnsettled(t *testing.T) {
 	v := pair()
 	v.State.Fleet.Replicas, v.State.Fleet.Servers = 0, v.State.Fleet.Servers[:1]
 	v.Reports["a"].Servers["a"] = supervisor.Status{PID: 7, RunID: "a"}
@@ -144,5 +144,10 @@ func TestRemovedNodeKeepsClusterUnsettled(t *testing.T) {
 	v.State.Fleet.Servers = append(v.State.Fleet.Servers, topology.ManagedServer{ID: "x", Node: "x", Addr: "x:1", Group: 1, Phase: topology.ServerDetached})
 	if v.Settled() {
 		t.Error("settled while a removed node still has a server")
+	}
+	v.State.Fleet.Servers[1].Node, v.State.Fleet.Servers[1].Phase = "c", topology.ServerRetired
+	v.Reports["c"].Servers["x"] = supervisor.Status{Lost: true, Removed: true}
+	if v.Settled() {
+		t.Error("settled while a deleted server is still listed")
 	}
 }

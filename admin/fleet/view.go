@@ -316,6 +316,8 @@ func (v View) Unconfirmed() (lines []string) {
 			lines = append(lines, fmt.Sprintf("waiting for node %s to report that its servers are running", m.Node))
 		case !m.Active() && v.removed(m.Node) && !v.attached(m):
 			lines = append(lines, fmt.Sprintf("dropping the servers of the removed node %s", m.Node))
+		case m.Phase == topology.ServerRetired && status.Lost: // its directory is deleted, and its record is next
+			lines = append(lines, fmt.Sprintf("node %s is removing a server", m.Node))
 		}
 	}
 	slices.Sort(lines)
