@@ -34,6 +34,9 @@ type listener struct {
 func (r *Router) accept(ctx context.Context, ln listener) {
 	warned := time.Time{}
 	for {
+		// A burst must not outrun the loops, or an operator who connects at its end finds the reserve full.
+		for r.reserve.displaced.Load() >= adminReserve/2 && r.sleep(ctx, time.Millisecond) {
+		}
 		conn, err := ln.Accept()
 		switch {
 		case err == nil:

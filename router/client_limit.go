@@ -107,6 +107,8 @@ func forOperators(cmd *command.Command) bool {
 type reserve struct {
 	// reached is when the last one arrived, and exhausted when accept last lacked a file descriptor, in Unix milliseconds.
 	reached, exhausted atomic.Int64
+	// displaced counts the connections that their loops have yet to close.
+	displaced atomic.Int32
 
 	mu     sync.Mutex // guards newest
 	newest []*session
@@ -122,7 +124,9 @@ func (v *reserve) add(s *session) {
 	}
 	oldest := v.newest[0]
 	v.newest = slices.Delete(v.newest, 0, 1)
+	v.displaced.Add(1)
 	oldest.l.post(func() {
+		defer v.displaced.Add(-1)
 		if oldest.l.sessions[oldest.id] == oldest && oldest.reserved && !oldest.operator && !oldest.leaveReserve() {
 			oldest.refuse(nil)
 		}

@@ -2,6 +2,7 @@ package router
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"io"
 	"log/slog"
@@ -463,4 +464,22 @@ func TestUnixSocket(t *testing.T) {
 		t.Errorf("got %q, %v", got, err)
 	}
 	dialWire(t, r).wantReply("$1\r\n1\r\n", "GET", "a")
+}
+
+// TestOperatorGetsInAfterABurst stalls the loops while more clients connect than the reserve holds.
+func TestOperatorGetsInAfterABurst(t *testing.T) {
+	t.Parallel()
+	v := newLive(t, 1, Config{}, "maxclients", "1")
+	stalled, resume := context.WithCancel(t.Context())
+	defer resume()
+	for _, l := range v.r.loops {
+		l.post(func() { <-stalled.Done() })
+	}
+	for range 6 * adminReserve {
+		dialWire(t, v.r)
+	}
+	operator := dialWire(t, v.r)
+	resptest.WaitFor(t, "the reserve to overflow", func() bool { return v.r.clients.Load() > 1+adminReserve })
+	resume()
+	operator.wantReply("+OK\r\n", "CLIENT", "SETNAME", "me")
 }
