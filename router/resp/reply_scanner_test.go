@@ -176,8 +176,7 @@ func TestReplyScannerNeverRescans(t *testing.T) {
 func TestReplyScannerMemory(t *testing.T) {
 	for _, tt := range replyCases {
 		in := []byte(tt.in)
-		var s ReplyScanner
-		if got := allocated(func() { s.Next(in) }); got > 4096 {
+		if got := allocated(func() { new(ReplyScanner).Next(in) }); got > 4096 {
 			t.Errorf("%s: %d bytes allocated", tt.name, got)
 		}
 	}

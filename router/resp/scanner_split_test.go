@@ -2,6 +2,7 @@ package resp
 
 import (
 	"bytes"
+	"math"
 	"runtime"
 	"strconv"
 	"strings"
@@ -97,12 +98,18 @@ func TestScannerNeverRescansInline(t *testing.T) {
 	}
 }
 
+// allocated returns the bytes that a call of f allocates. It takes the least of several calls, because the count includes the runtime's
+// own allocations, such as those for a new thread.
 func allocated(f func()) uint64 {
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	f()
-	runtime.ReadMemStats(&after)
-	return after.TotalAlloc - before.TotalAlloc
+	least := uint64(math.MaxUint64)
+	for range 5 {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		f()
+		runtime.ReadMemStats(&after)
+		least = min(least, after.TotalAlloc-before.TotalAlloc)
+	}
+	return least
 }
 
 // TestScannerMemoryFollowsBytes checks that announced lengths cause no allocation.
@@ -116,8 +123,7 @@ func TestScannerMemoryFollowsBytes(t *testing.T) {
 	}
 	for _, tt := range tests {
 		in := []byte(tt.in)
-		var s Scanner
-		got := allocated(func() { s.Next(in) })
+		got := allocated(func() { new(Scanner).Next(in) })
 		if limit := uint64(64*len(in) + 4096); got > limit {
 			t.Errorf("%s: %d bytes for %d, want at most %d", tt.name, got, len(in), limit)
 		}
