@@ -110,7 +110,8 @@ type Health struct {
 	Follows string
 	// LagBytes is a replica's lag in bytes of the replication stream, or LagUnknown. It is 0 for a master.
 	LagBytes int64
-	// Heartbeat is the last heartbeat that a replica was seen to have. It is read while the link is down, and with Prober.ReadHeartbeats.
+	// Heartbeat is the last heartbeat that the server was seen to have. It is read until the server is up, while a replica's link is
+	// down, and from all replicas with Prober.ReadHeartbeats.
 	Heartbeat Heartbeat
 	// Promotion is what a master's reserved keys say about its last promotion. It is zero unless Prober.ReadHeartbeats is on.
 	Promotion Promotion

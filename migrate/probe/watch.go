@@ -414,15 +414,16 @@ func (w *watch) queries() []query {
 	if time.Since(w.delayedAt) < lingers || !w.stuck.IsZero() {
 		q = append(q, latency)
 	}
+	if !w.steady || w.probes%fullProbeEvery == 0 {
+		q = append(q, query{[]string{"PING"}, (*observation).readPing})
+	}
+	// A replica may have restarted as a master. The heartbeat is read after PING, so that the probe that finds the data loaded has it.
 	sites := w.prober.heartbeats.Load()
-	if !w.master && (sites || w.unlinked) {
+	if w.fresh || !w.steady || w.unlinked || sites && !w.master {
 		q = append(q, query{[]string{"GET", fence.HeartbeatKey}, (*observation).readHeartbeat})
 	}
 	if sites { // also for a replica, since it may have been promoted
 		q = append(q, query{[]string{"MGET", fence.GroupKey, fence.HeartbeatKey}, (*observation).readPromotion})
-	}
-	if !w.steady || w.probes%fullProbeEvery == 0 {
-		q = append(q, query{[]string{"PING"}, (*observation).readPing})
 	}
 	if w.probes%fullProbeEvery == 0 {
 		q = append(q, query{redis.AskSentinels, (*observation).readSentinels})

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"codis/migrate/fence"
+	"codis/migrate/position"
 	"codis/migrate/probe"
 	"codis/migrate/probe/probetest"
 	"codis/migrate/redis"
@@ -73,6 +75,27 @@ func TestProberReplicas(t *testing.T) {
 	}
 	if _, ok := p.Snapshot()[stray.Addr]; ok {
 		t.Error("a server that is no longer probed is in the snapshot")
+	}
+}
+
+// A replica without a config file restarts as a master. Its data still counts, but cannot be read until it is loaded.
+func TestHeartbeatIsReadAfterLoading(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	for _, sites := range []bool{false, true} {
+		s := resptest.StartRedis(t, "--enable-debug-command", "yes", "--rdbcompression", "no", "--key-load-delay", "20000", "--loading-process-events-interval-bytes", "1024")
+		s.Do(t, "SET", fence.HeartbeatKey, position.Heartbeat{Origin: "c/1", Epoch: 7, ReplID: "h", Offset: 900, At: 1}.String())
+		s.Do(t, "EVAL", "for i = 1, 2000 do redis.call('SET', i, string.rep('x', 1024)) end", "0")
+		go s.Client(t).Do(t.Context(), "DEBUG", "RELOAD") // Restart would wait for the load
+		resptest.WaitFor(t, "the load", func() bool { return strings.Contains(s.Do(t, "INFO", "persistence"), "\nloading:1") })
+		p := probetest.New(t, probetest.Quick())
+		p.ReadHeartbeats(sites)
+		p.SetServers([]redis.Target{target(s)})
+		probetest.WaitState(t, p, s.Addr, probe.StateLoading)
+		s.Do(t, "CONFIG", "SET", "key-load-delay", "0")
+		if h := probetest.WaitState(t, p, s.Addr, probe.StateUp).Heartbeat; h.Epoch != 7 || h.Offset != 900 {
+			t.Errorf("sites=%t: got %+v, want the stored heartbeat", sites, h)
+		}
 	}
 }
 
