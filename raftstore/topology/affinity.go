@@ -9,6 +9,8 @@ type Affinity struct {
 	Keys []KeyPrefix  `json:"keys"`
 	// Scripts is a sample of the SHA1 digests or function names of the scripts involved.
 	Scripts []string `json:"scripts,omitempty"`
+	// Reach lists the prefixes that the users' key patterns permit for an automatic rule. Nil permits all. It requires state format 8.
+	Reach []string `json:"reach,omitzero"`
 }
 
 // AffinityKind classifies how keys were used together.
@@ -44,6 +46,9 @@ type AffinitiesSet struct {
 func (AffinitiesSet) typeName() string { return "affinities-set" }
 
 func (b AffinitiesSet) since() Format {
+	if slices.ContainsFunc(b.Affinities, func(a Affinity) bool { return a.Reach != nil }) {
+		return AutoRulesFormat
+	}
 	if slices.ContainsFunc(b.Affinities, func(a Affinity) bool { return a.Kind == AffinityRuled }) {
 		return 7
 	}

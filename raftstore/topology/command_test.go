@@ -19,7 +19,7 @@ func bodies() []Body {
 		Supersede{Server: "127.0.0.1:7001", Epoch: 2 * RecoveryGap}, FormerState{Cluster: "c0", Epoch: 9, Fingerprints: map[string]string{"user u": "f"}},
 		SiteNote{Site: "west", Unreachable: true}, JournalPurge{}, RewindNote{Text: "t"}, FlushNote{At: 1, DB: new(2), Repeats: 3},
 		NodeRemove{ID: "n1"}, NodeSetVoter{ID: "n1", Voter: true, Reason: "r"}, FormatRaise{Format: StateFormat},
-		AffinitiesSet{Affinities: []Affinity{{Kind: AffinityScript, Keys: []KeyPrefix{{DB: 1, Prefix: "q:"}}, Scripts: []string{"f"}}}},
+		AffinitiesSet{Affinities: []Affinity{{Kind: AffinityScript, Keys: []KeyPrefix{{DB: 1, Prefix: "q:"}}, Scripts: []string{"f"}, Reach: []string{"q"}}}},
 		LayoutSet{Layout: Layout{Replicas: 1, Password: "p", Task: Task{Places: []Place{{Group: 1, Node: "n1"}}, ID: 1, Kind: TaskScale, State: JobRunning, Add: []int{1}}}, Note: "n"},
 		ManagedAdd{Server: ManagedServer{ID: "a", Node: "n1", Addr: "127.0.0.1:7003", Group: 1, Phase: ServerNew}},
 		ManagedAdvance{ID: "a", To: ServerRetired, Keep: true}, ManagedGroupDel{GroupDel{ID: 1}},

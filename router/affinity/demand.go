@@ -40,6 +40,20 @@ func (r Reach) includes(prefix string) bool {
 	return r == nil || slices.ContainsFunc(r, func(own string) bool { return strings.HasPrefix(prefix, own) })
 }
 
+// join returns the union of two reaches, without the prefixes that include none of the keys.
+func (r Reach) join(other Reach, keys []topology.KeyPrefix) Reach {
+	if r == nil || other == nil {
+		return nil
+	}
+	all := Reach{}
+	for _, own := range slices.Concat(r, other) {
+		if !slices.Contains(all, own) && slices.ContainsFunc(keys, func(p topology.KeyPrefix) bool { return strings.HasPrefix(p.Prefix, own) }) {
+			all = append(all, own)
+		}
+	}
+	return all
+}
+
 // ownsTag reports whether a hash tag is within the reach, or is spelled out in it. Otherwise the keys of others may have that tag.
 func (r Reach) ownsTag(tag []byte) bool {
 	return r.includes(string(tag)) || slices.ContainsFunc(r, func(own string) bool { return strings.Contains(own, "{"+string(tag)+"}") })
@@ -92,7 +106,7 @@ func NewDemand(u Use, origin Origin) Demand {
 func Recorded(state *topology.State, record Record) (list []Demand) {
 	for _, a := range record {
 		if a.Kind != kindUnchecked && a.Kind != topology.AffinityRuled && !ignored(a, state.Settings) {
-			list = append(list, Demand{Keys: a.Keys, Family: a.Keys, Open: true, Origin: Origin{Command: "recorded traffic"}})
+			list = append(list, Demand{Keys: a.Keys, Family: a.Keys, Open: true, Origin: Origin{Command: "recorded traffic", Reach: a.Reach}})
 		}
 	}
 	return list

@@ -1,6 +1,8 @@
 package affinity
 
 import (
+	"encoding/json"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -9,6 +11,7 @@ import (
 	"testing"
 
 	"codis/raftstore/topology"
+	"codis/router/acl"
 )
 
 // planner plays the leader of a cluster in which no keys have to move.
@@ -145,6 +148,54 @@ func TestPlan(t *testing.T) {
 					if err := p.serve(t, d); (err == nil) != (refusal == "") || err != nil && !strings.Contains(err.Error(), refusal) {
 						t.Fatalf("%s: got %v, want %q; the rules are %s", step, err, refusal, p)
 					}
+				}
+			}
+			if got := p.String(); got != c.want {
+				t.Errorf("got rules %s, want %s", got, c.want)
+			}
+		})
+	}
+}
+
+// The rules for a cluster's second group stay within the key patterns of the users whose traffic was recorded.
+func TestRecordedRulesStayWithinReach(t *testing.T) {
+	var tenants, many []string
+	for i := range maxOfKind + 1 {
+		name := fmt.Sprintf("t:%c%c:", 'g'+i/20, 'g'+i%20)
+		if many = append(many, "~"+name+"* "+name); i < manySiblings {
+			tenants = many
+		}
+	}
+	for _, c := range []struct {
+		name    string
+		uses    []string // the user's patterns and the prefix of the keys
+		want    string
+		refusal error
+	}{
+		{"siblings of one user", []string{"~t:* t:a:", "~t:* t:b:", "~t:* t:c:", "~t:* t:d:"}, "t:", nil},
+		{"siblings of several users", tenants, "t:gg: | t:gh: | t:gi: | t:gj:", nil},
+		{"siblings of an unrestricted user", []string{"~t:a:* t:a:", "~t:b:* t:b:", "~t:c:* t:c:", "~* t:d:"}, "t:", nil},
+		{"a pattern without a prefix", []string{"~?:* a:"}, "", errBeyondReach},
+		{"more users than the record holds", many, "", errBeyondReach},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			p, r := newPlanner(), NewRecorder()
+			r.SetState(p.State)
+			for _, use := range c.uses {
+				pattern, prefix, _ := strings.Cut(use, " ")
+				user, err := acl.Parse("u", "on nopass +@all "+pattern)
+				if err != nil {
+					t.Fatal(err)
+				}
+				r.ObserveWithin(useOf(prefix+"1", prefix+"2"), user)
+			}
+			var saved Record
+			if text, _ := json.Marshal(r.Unsaved()); json.Unmarshal(text, &saved) != nil || len(saved) == 0 {
+				t.Fatalf("got record %s", text)
+			}
+			for _, d := range Recorded(p.State, saved) {
+				if err := p.serve(t, d); !errors.Is(err, c.refusal) {
+					t.Errorf("%v: got %v, want %v", d.Keys, err, c.refusal)
 				}
 			}
 			if got := p.String(); got != c.want {

@@ -85,6 +85,7 @@ func (r Record) insert(a topology.Affinity) Record {
 		joins := sameClass(a, b) && overlap(a.Keys, b.Keys)
 		if joins {
 			a.Keys, a.Scripts = minimal(slices.Concat(a.Keys, b.Keys)), joinScripts(b.Scripts, a.Scripts)
+			a.Reach = Reach(a.Reach).join(b.Reach, a.Keys)
 		}
 		return joins
 	})
@@ -96,7 +97,8 @@ func joinScripts(a, b []string) []string {
 	return all[:min(len(all), maxScripts)]
 }
 
-// widened returns a wider version of an entry that has too many prefixes or siblings, if there is one.
+// widened returns a wider version of an entry that has too many prefixes or siblings, if there is one. Only the size limits widen an
+// entry beyond its reach.
 func (r Record) widened(kind topology.AffinityKind) (wider topology.Affinity, ok bool) {
 	up := func(p topology.KeyPrefix) topology.KeyPrefix {
 		return topology.KeyPrefix{DB: p.DB, Prefix: parent(p.Prefix)}
@@ -112,7 +114,9 @@ func (r Record) widened(kind topology.AffinityKind) (wider topology.Affinity, ok
 	for _, a := range slices.Backward(r) {
 		a.Keys = slices.Clone(a.Keys)
 		for i, p := range a.Keys {
-			if q := up(p); q != p && (total > maxOfKind || len(a.Keys) > maxPrefixes || q.Prefix != "" && siblings[q] >= manySiblings) {
+			q := up(p)
+			alike := q.Prefix != "" && siblings[q] >= manySiblings && Reach(a.Reach).includes(q.Prefix)
+			if q != p && (alike || total > maxOfKind || len(a.Keys) > maxPrefixes) {
 				a.Keys[i], ok = q, true
 			}
 		}

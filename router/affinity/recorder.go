@@ -63,15 +63,19 @@ func (r *Recorder) SetState(s *topology.State) {
 // Observe records a use. It does not retain the key names.
 func (r *Recorder) Observe(u Use) { r.ObserveWithin(u, nil) }
 
-// ObserveWithin is like Observe. With colocate auto, it records no prefix beyond the reach of the user, which may be nil.
+// ObserveWithin is like Observe. With colocate auto, it keeps the prefixes within the reach of the user, which may be nil,
+// or records that they exceed it.
 func (r *Recorder) ObserveWithin(u Use, user *acl.User) {
 	v := r.view.Load()
 	if v.all.Has(u) || u.Kind == topology.AffinityRuled && v.state.Format < 7 {
 		return
 	}
 	entry := u.entry()
-	if within := Reach(user.KeyPrefixes()).clip(entry.Keys); v.state.AutoRules() && coversKeys(within, u.Keys) {
-		entry.Keys = within
+	if reach := Reach(user.KeyPrefixes()); v.state.AutoRules() {
+		if within := reach.clip(entry.Keys); coversKeys(within, u.Keys) {
+			entry.Keys = within
+		}
+		entry.Reach = reach.join(reach, entry.Keys)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

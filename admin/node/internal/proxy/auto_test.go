@@ -313,6 +313,9 @@ func TestGrowthAppliesRecordedRules(t *testing.T) {
 	a := newAuto(t, 2, 1)
 	a.want("CODIS.GROUP ADD 2 " + resptest.StartRedis(t).Addr + "; ACL SETUSER app on >pw ~t:42:* +@all")
 	a.want("AUTH app pw; MSETNX t:42:a 1 t:42:b 2")
+	for _, name := range []string{"ann", "bob", "eve", "joe"} { // one user's prefixes would become u:
+		a.want(fmt.Sprintf("ACL SETUSER %[1]s on >pw ~u:%[1]s:* +@all; AUTH %[1]s pw; MSETNX u:%[1]s:1 1 u:%[1]s:2 2", name), "1")
+	}
 	a.want("MULTI; MSET cache:1 a cache:2 b; EXPIRE cache:1 100; EXEC; EVAL return(redis.call('incr',KEYS[1]..':n')) 1 dramatiq", "1")
 	a.fill("big:", 60, strings.Repeat("v", 100_000))
 	a.servers[0].Do(t, "CONFIG", "SET", "maxmemory", "20mb")
@@ -321,7 +324,7 @@ func TestGrowthAppliesRecordedRules(t *testing.T) {
 	a.want("CODIS.CONFIG SET colocate-max-share 50; CODIS.REBALANCE DRYRUN", "an automatic rule keeps together keys dramatiq*")
 	a.wantRules("")
 	nodetest.WaitDone(t, a.addr, a.job("CODIS.REBALANCE"))
-	a.wantRules("big: cache: dramatiq t:42:")
+	a.wantRules("big: cache: dramatiq t:42: u:ann: u:bob: u:eve: u:joe:")
 	a.want("EVAL return(redis.call('incr',KEYS[1]..':n')) 1 dramatiq", "2")
 	a.want("CODIS.CONFIG GET transactions", "one-slot")
 }
