@@ -211,8 +211,9 @@ func checkServer(ctx context.Context, s *topology.State, addr, node string) Obst
 	}
 	if err == nil && !rotation.Overlaps() {
 		var replies []resp.Reply
-		replies, err = c.Pipeline(ctx, []string{"CONFIG", "GET", "requirepass"}, []string{"AUTH", rotation.Old})
-		if err == nil && (replies[1].Err() == nil || len(replies[0].Array) != 2 || !supervisor.HasRetired(replies[0].Array[1].Text(), rotation.New)) {
+		// AUTH must come first: from Redis 7.2, its failure gets no reply while other replies are pending.
+		replies, err = c.Pipeline(ctx, []string{"AUTH", rotation.Old}, []string{"CONFIG", "GET", "requirepass"})
+		if err == nil && (replies[0].Err() == nil || len(replies[1].Array) != 2 || !supervisor.HasRetired(replies[1].Array[1].Text(), rotation.New)) {
 			return Obstacle{Subject: subject, Reason: fmt.Sprintf("its node %s has not removed the old password", node)}
 		}
 	}
