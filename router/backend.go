@@ -305,6 +305,11 @@ func (b *backend) Readable(data []byte) {
 		if n == 0 {
 			break
 		}
+		if matches := b.fifo.peek().matches; matches != nil && !matches(data[used:used+n]) {
+			b.srv.countWrites(writes)
+			b.abort(errBackendGarbage)
+			return
+		}
 		if !b.proven { // a successful dial is not enough: a server may accept connections and fail every request
 			b.proven = true
 			b.srv.failures, b.srv.lastErr = 0, nil

@@ -36,6 +36,8 @@ type request struct {
 	sess *session
 	// then is an optional callback that receives the reply instead of the session.
 	then func(l *loop, q *request, reply []byte)
+	// matches is optional, and reports whether a reply can be this request's. If not, the server has omitted one.
+	matches func(reply []byte) bool
 	// parent is the split request that this is a part of, or nil. part is its index there.
 	parent *request
 	part   int

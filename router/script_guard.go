@@ -15,9 +15,10 @@ import (
 
 // A script that needs limits runs as an ACL user on the server, which checks each of its commands (COMMANDS N6):
 //
-//	ACL SETUSER user on password [keys] │ AUTH user │ the script │ AUTH as before
+//	ACL SETUSER user on password [keys] │ AUTH user │ the script │ AUTH as before │ PING
 //
-// The first command recreates a deleted user without permissions, so the script fails instead of running unrestricted.
+// The first command recreates a deleted user without permissions, so the script fails instead of running unrestricted. From Redis 7.2,
+// a failed AUTH in a pipeline gets no reply. The reply to PING then takes its place, and closes the connection before others are shifted.
 
 // scriptGuard restricts a loop's scripts according to the caller's ACL and the cluster settings, including script-keys deny.
 type scriptGuard struct {
@@ -53,12 +54,14 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 		l.enter(q, slot)
 	}
 	l.enterScript(q, r)
-	for _, step := range login {
-		b.request(step, func([]byte) {})
+	if login != nil {
+		b.request(login[0], func([]byte) {})
+		b.request(login[1], func([]byte) {}).matches = isAuthReply
 	}
 	b.send(q, frame)
 	if login != nil {
-		b.request(appendLogout(nil, b), func(reply []byte) { checkLogout(b, reply) })
+		b.request(appendLogout(nil, b), func(reply []byte) { checkLogout(b, reply) }).matches = isAuthReply
+		b.sendInternal(pingFrame)
 	}
 	if l.table.Limits.ConfineScripts {
 		q.then = explainDenial
@@ -145,6 +148,10 @@ func slotRules(caller *acl.User, p *topology.Placement, r *affinity.Request) []s
 // appendLogout appends the AUTH that restores a connection's own user. A user without a password accepts any.
 func appendLogout(dst []byte, b *backend) []byte {
 	return resp.AppendCommandStrings(dst, "AUTH", cmp.Or(b.srv.User, "default"), b.l.table.Password(b.srv.Target))
+}
+
+func isAuthReply(reply []byte) bool {
+	return string(reply) == okText || bytes.HasPrefix(reply, []byte("-WRONGPASS"))
 }
 
 // checkLogout closes a connection that is still authenticated as a script's ACL user.

@@ -7,6 +7,7 @@ import (
 	"codis/raftstore/topology"
 	"codis/router/acl"
 	"codis/router/internal/scripts"
+	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
 
@@ -110,5 +111,36 @@ func TestScriptKeysWarn(t *testing.T) {
 	detected("ADD db2 DB 2", []string{"MULTI"}, []string{"SELECT", "2"}, []string{"EVAL", relay, "0", "get", "u1"}, []string{"EXEC"})
 	if got := suggested(t, r); strings.Contains(got, "fine") || !strings.Contains(got, scripts.SHA([]byte(relay))) {
 		t.Errorf("suggested %s", got)
+	}
+}
+
+// From Redis 7.2, a failed AUTH in a pipeline gets no reply. The later replies must not reach the wrong requests.
+func TestFailedLogoutMixesNoReplies(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	script := string(resp.AppendCommandStrings(nil, "EVAL", "return 'script'", "1", "a"))
+	for name, start := range map[string]func(testing.TB, ...string) *resptest.Server{"7.0": resptest.StartRedis, "8.0": resptest.StartNewer} {
+		for form, c := range map[string]struct {
+			frames  string
+			replies []string
+		}{
+			"script":      {script, []string{"$6\r\nscript\r\n"}},
+			"transaction": {"MULTI\r\n" + script + script + "EXEC\r\n", []string{okText, queuedText, queuedText, "*2\r\n$6\r\nscript\r\n$6\r\nscript\r\n"}},
+		} {
+			t.Run(name+" "+form, func(t *testing.T) {
+				t.Parallel()
+				server := start(t)
+				w := dialWire(t, newRouter(t, Config{Loops: 1}, withSettings(t, newState(t, server.Addr), "flush-commands", "no")))
+				w.wantPart("OK", "MSET a a b b")
+				w.wantPart("script", "EVAL", "return 'script'", "1", "a")
+				server.Do(t, "CONFIG", "SET", "requirepass", "changed")
+				w.send(c.frames + "SET a a\r\nGET a\r\nGET b\r\nSTRLEN a\r\n")
+				for i, want := range append(c.replies, okText, "$1\r\na\r\n", "$1\r\nb\r\n", ":1\r\n") {
+					if got := w.read(); got != want && got[0] != '-' {
+						t.Fatalf("reply %d: got %q, want %q or an error", i, got, want)
+					}
+				}
+			})
+		}
 	}
 }

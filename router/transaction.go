@@ -443,6 +443,9 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		}
 		done(l, reply)
 	}
+	if edits.logouts != nil {
+		q.matches = edits.complete
+	}
 	b.send(q, l.frame)
 	for _, i := range commands {
 		if cmd := tx.commands[i].cmd; cmd.Flags.Has(command.FlagFlush) {

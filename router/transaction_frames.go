@@ -1,6 +1,7 @@
 package router
 
 import (
+	"slices"
 	"strconv"
 
 	"codis/router/internal/merge"
@@ -46,7 +47,9 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 		}
 		dst = append(dst, c.rewrite.prepare(b, tx.frame(i))...)
 		if c.login != nil {
-			dst, edits.hidden = appendLogout(dst, b), append(edits.hidden, k+1+len(edits.hidden))
+			at := k + 1 + len(edits.hidden)
+			dst = append(appendLogout(dst, b), pingFrame...)
+			edits.hidden, edits.logouts = append(edits.hidden, at, at+1), append(edits.logouts, at)
 		}
 	}
 	use(b.key.db(), len(commands))
@@ -59,6 +62,22 @@ type replyEdits struct {
 	changes map[int]func(reply []byte) []byte
 	// hidden lists the positions of internal commands, in ascending order.
 	hidden []int
+	// logouts lists those among them that are the AUTH after a script.
+	logouts []int
+}
+
+// complete reports whether a reply to EXEC has an element for each AUTH. Otherwise it has absorbed the next replies of the connection.
+func (e replyEdits) complete(reply []byte) bool {
+	count, at, _ := resp.ArrayLen(reply)
+	for i := range count {
+		var element resp.ReplyScanner
+		n, _ := element.Next(reply[at:])
+		if slices.Contains(e.logouts, i) && !isAuthReply(reply[at:at+n]) {
+			return false
+		}
+		at += n
+	}
+	return true
 }
 
 // change registers an edit for the reply to the client's k-th command, which is about to be appended.
