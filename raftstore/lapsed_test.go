@@ -17,6 +17,13 @@ func TestQueriesDoNotWaitForANodeWithoutALease(t *testing.T) {
 	for _, n := range nodes {
 		n.SetNodeHandler(func([][]byte) []byte { return []byte("reply") })
 	}
+	// The list may still date from before the first leases.
+	resptest.WaitFor(t, "an empty list", func() bool {
+		l := &follower.peers.lapsed
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return len(l.ids) == 0
+	})
 	frozen.kill()
 	hung := resptest.Listen(t, "tcp", frozen.cfg.PeerAddr) // accepts connections, and never replies
 	resptest.WaitFor(t, "the list of lapsed nodes", func() bool { return slices.Equal(follower.Lapsed(), []string{frozen.cfg.ID}) })

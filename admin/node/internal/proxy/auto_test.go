@@ -220,14 +220,14 @@ func TestSlowAutomaticJob(t *testing.T) {
 	a := newAuto(t, 2, 2)
 	a.fill("q:", 200, "v")
 	a.want("CODIS.CONFIG SET migrate-keys-per-second 1 hold-deadline 100ms")
-	a.want("EVAL return(redis.call('incr',KEYS[1])) 2 q:a q:d", "TRYAGAIN", "nothing was run")
+	a.want("EVAL return(redis.call('incr',KEYS[1])) 2 q:a q:far", "TRYAGAIN", "nothing was run") // one of them must move, whichever group gets the rule
 	a.await("the job", func(s *topology.State) bool { _, running := s.AutomaticJob(); return running })
 	a.want("MULTI; INCR q:a; INCR other; EXEC", "TRYAGAIN", "nothing was run")
 
 	// The jobs now last about a second, and the operator's commands wait for them.
 	a.want("CODIS.CONFIG SET migrate-keys-per-second 100")
 	nodetest.WaitDone(t, a.addr, a.job("CODIS.MIGRATE 0 0 2"))
-	a.want("EVAL return(redis.call('incr',KEYS[1])) 2 q:a q:d", "1")
+	a.want("EVAL return(redis.call('incr',KEYS[1])) 2 q:a q:far", "1")
 	nodetest.Binary(t)
 	a.fill("r:", 400, "v")
 	a.do("EVAL return(1) 2 r:1 r:2")
