@@ -4,7 +4,7 @@
 image: codis
 imagePullSecrets: []
 
-# Number of pods. Each runs a node and up to serversPerNode Valkey servers.
+# Number of pods, at least 3. Each runs a node and up to serversPerNode Valkey servers.
 nodes: 3
 serversPerNode: 3
 # Number of shards. With 0, the chart leaves the groups and replicas to you, as a restore requires.
