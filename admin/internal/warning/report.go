@@ -89,7 +89,7 @@ func (c *collector) outdatedOptions(id string, options []string) {
 		c.add(Problem{Level: LevelNotice, Code: "secret-retired", Subject: Node(id),
 			Cause:    fmt.Sprintf("the configuration of node %s names a retired cluster secret", id),
 			Evidence: []string{"it uses the one in its data directory, but could not rejoin after losing that directory"},
-			Remedy:   Advise("copy the file named secret from its data directory to its secret-file or Kubernetes Secret, and reload it")})
+			Remedy:   Advise("copy the file named secret from its data directory to its secret-file and reload it, or to its Kubernetes Secret and restart the pod")})
 	}
 	if old := slices.DeleteFunc(slices.Clone(options), func(name string) bool { return name == RetiredSecret }); len(old) > 0 {
 		c.add(Problem{Level: LevelNotice, Code: "old-password", Subject: Node(id),
