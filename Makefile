@@ -1,7 +1,7 @@
 # Targets for developers and CI. Pass arguments in ARGS: make demo ARGS="--port 7000", make bench ARGS="--only get-p1".
 VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null)
 STATICCHECK := go run honnef.co/go/tools/cmd/staticcheck@v0.8.2
-TOOLS       := ./testdata/lab ./testdata/lab/launch ./testdata/lab/ledger ./testdata/lab/ports ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/driver ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire \
+TOOLS       := ./testdata/lab ./testdata/lab/inuse ./testdata/lab/inuse/serve ./testdata/lab/launch ./testdata/lab/ledger ./testdata/lab/ports ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/driver ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire \
 	./testdata/metricstest ./testdata/typecheck ./testdata/sim ./testdata/sim/model ./testdata/sim/network
 PACKAGES    := ./... $(TOOLS)
 # The cluster suites with the slowest first, the ones among them whose deadlines need an idle machine, and the other packages

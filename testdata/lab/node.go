@@ -61,6 +61,8 @@ type Node struct {
 	Env []string
 
 	lab *Lab
+	// root is the root directory of the node's mount namespace, if it has its own.
+	root string
 }
 
 // NewNode prepares a node without starting it.
@@ -161,21 +163,17 @@ func (n *Node) Command(ctx context.Context, args ...string) (string, error) {
 }
 
 // KillServers kills the node's managed servers. It checks each process's working directory, because a pid file may be stale.
-func (n *Node) KillServers() error {
-	root, err := filepath.EvalSymlinks(supervisor.Root(n.Dir))
-	if errors.Is(err, os.ErrNotExist) {
-		return nil // the node has never run a server
-	}
-	files, _ := filepath.Glob(filepath.Join(root, "*", "redis.pid"))
+func (n *Node) KillServers() {
+	files, _ := filepath.Glob(filepath.Join(supervisor.Root(n.Files()), "*", "redis.pid"))
 	for _, file := range files {
 		text, _ := os.ReadFile(file)
 		pid, _ := strconv.Atoi(strings.TrimSpace(string(text)))
-		if cwd, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid)); cwd == filepath.Dir(file) {
+		cwd, _ := os.Stat(fmt.Sprintf("/proc/%d/cwd", pid))
+		if dir, _ := os.Stat(filepath.Dir(file)); os.SameFile(cwd, dir) {
 			_ = syscall.Kill(pid, syscall.SIGKILL)  // it may have just exited
 			_ = syscall.Kill(-pid, syscall.SIGKILL) // its child, if it is rewriting its AOF
 		}
 	}
-	return err
 }
 
 // StopServers shuts down the managed servers in a node's directory, until supervisor.Resume or the node's next start.
@@ -194,10 +192,10 @@ func PowerOff(nodes ...*Node) (err error) {
 		n.Kill()
 	}
 	for _, n := range nodes {
-		err = errors.Join(err, n.KillServers())
+		n.KillServers()
 	}
 	for _, n := range nodes { // waits for the killed servers, and stops any that were just starting
-		err = errors.Join(err, StopServers(n.Dir))
+		err = errors.Join(err, StopServers(n.Files()))
 	}
 	return err
 }

@@ -58,7 +58,7 @@ var managedFaults = []managedFault{
 	{name: "new-address", inject: (*managed).changeAddress},
 	{name: "kill-node", inject: (*managed).killNode},
 	{name: "upgrade", inject: (*managed).upgrade, alone: true, operator: impatient},
-	{name: "kill-servers", inject: func(_ *managed, _ context.Context, n *lab.Node) error { return n.KillServers() }},
+	{name: "kill-servers", inject: func(_ *managed, _ context.Context, n *lab.Node) error { n.KillServers(); return nil }},
 	{name: "reboot", inject: func(m *managed, ctx context.Context, n *lab.Node) error { return powerCycle(ctx, n) }},
 	{name: "quorum-loss", inject: (*managed).loseQuorum, alone: true},
 	{name: "lose-disk", inject: (*managed).loseDisk},

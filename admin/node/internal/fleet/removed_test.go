@@ -30,7 +30,7 @@ func TestRemovedNodeStartsNoServers(t *testing.T) {
 	c.Launch(2)
 	resptest.WaitFor(t, "the node to learn of its removal", func() bool { return c.Nodes[2].Store().Err() != nil })
 
-	nodetest.Must(t, (&lab.Node{Dir: cfg.Dir}).KillServers())
+	(&lab.Node{Dir: cfg.Dir}).KillServers()
 	time.Sleep(1500 * time.Millisecond) // three of the supervisor's checks; nothing signals that they did not happen
 	if conn, err := net.Dial("tcp", server); err == nil {
 		conn.Close()

@@ -209,7 +209,7 @@ func Attached(machines ...admin.Machine) (list []admin.ManagedServer) {
 // Password returns the managed servers' password, which only nodes with servers store.
 func (s *Site) Password() string {
 	for _, p := range s.Nodes {
-		if text, err := os.ReadFile(filepath.Join(supervisor.Root(p.Dir), supervisor.PasswordFile)); err == nil {
+		if text, err := os.ReadFile(filepath.Join(supervisor.Root(p.Files()), supervisor.PasswordFile)); err == nil {
 			return strings.TrimSpace(string(text))
 		}
 	}
@@ -251,7 +251,7 @@ func MasterNode(f admin.Fleet, ids ...string) string {
 
 // ServerDir returns the directory of a managed server on a node.
 func (s *Site) ServerDir(node string, v admin.ManagedServer) string {
-	return filepath.Join(supervisor.Root(s.Nodes[node].Dir), v.ID)
+	return filepath.Join(supervisor.Root(s.Nodes[node].Files()), v.ID)
 }
 
 // Fill writes keys, and waits until all servers have them on disk.

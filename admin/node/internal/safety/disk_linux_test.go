@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -19,39 +17,21 @@ import (
 	"codis/testdata/lab/ledger"
 )
 
-// mountArgs returns unshare(1) flags that let a process mount file systems. It skips the test if no flags do.
-func mountArgs(t *testing.T) []string {
-	t.Helper()
-	var reasons []string
-	for _, flags := range [][]string{{"--mount"}, {"--map-root-user", "--mount"}} {
-		args := append(flags, "sh", "-c", "mount -t tmpfs -o size=1m codis /mnt")
-		out, err := exec.CommandContext(t.Context(), "unshare", args...).CombinedOutput()
-		if err == nil {
-			return flags
-		}
-		reasons = append(reasons, fmt.Sprintf("unshare %s: %v %s", strings.Join(flags, " "), err, strings.TrimSpace(string(out))))
-	}
-	resptest.Unprivileged(t, "nothing may be mounted here, neither as root nor in a user namespace: %s", strings.Join(reasons, "; "))
-	return nil
-}
-
 // smallDisk is a node whose data directory is a private tmpfs.
 type smallDisk struct{ *nodetest.Process }
 
 // startOnSmallDisk starts a node on a file system of size bytes.
-func startOnSmallDisk(t *testing.T, id string, size int, more ...string) smallDisk {
+func startOnSmallDisk(t *testing.T, id string, size int64, more ...string) smallDisk {
 	t.Helper()
-	flags := mountArgs(t)
 	p := nodetest.NewProcess(t, nodetest.Binary(t), id, more...)
-	mount := fmt.Sprintf(`mkdir -p "$1" && mount -t tmpfs -o size=%d codis "$1" && shift && exec "$@"`, size)
-	p.Wrapper = slices.Concat([]string{"unshare"}, flags, []string{"sh", "-c", mount, "sh", p.Dir})
+	nodetest.MustMount(t, p.UseSmallDisk(t.Context(), size))
 	p.Start(t)
 	return smallDisk{p}
 }
 
 // filler returns the path, as seen from this process, of the file that fills the disk.
 func (p smallDisk) filler() string {
-	return filepath.Join("/proc", fmt.Sprint(p.PID()), "root", p.Dir, "filler")
+	return filepath.Join(p.Files(), "filler")
 }
 
 // fill uses up all free space.
