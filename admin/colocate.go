@@ -20,10 +20,11 @@ import (
 func colocateOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.COLOCATE", Sub: "ADD", HTTP: "addRule POST /colocation/rules", Takes: TakesKeys, AwaitsRules: true, Do: operation.Change((*Ops).ruleAdd),
-		Help: "Keep all keys with given prefixes, or of a database, in one slot",
+		Help: "Keep all keys with given prefixes, of a database or of each object in one slot",
 		About: "Transactions, scripts and multi-key commands then work on these keys as on a single Redis. A background\n" +
 			"job moves the existing keys, which stay readable and writable. See codis docs colocation.",
-		Examples: []string{"codis colocate add jobs --prefix bull: --dry-run", "codis colocate add celery --db 1", "codis colocate add jobs --prefix bull: --prefix rq: --replace"},
+		Examples: []string{"codis colocate add jobs --prefix bull: --dry-run", "codis colocate add celery --db 1", "codis colocate add jobs --prefix bull: --prefix rq: --replace",
+			"codis colocate add users --prefix user: --separator :", "codis colocate add cache --prefix cache: --split"},
 	}, {
 		Name: "CODIS.COLOCATE", Sub: "DEL", HTTP: "deleteRule DELETE /colocation/rules/{name}", Takes: TakesKeys, AwaitsRules: true, Do: operation.Change((*Ops).ruleDel),
 		Help:     "Delete a co-location rule and distribute its keys across the groups",
@@ -117,13 +118,26 @@ type RuleAdd struct {
 	Group    GroupID   `syntax:"[GROUP gid]" json:"group" doc:"Put the keys in this group; the default is the one with most of them, if it has room"`
 	Replace  bool      `syntax:"[REPLACE]" json:"replace" doc:"Replace the rules that have this name or some of these keys; the new rule must match all their keys"`
 	RuleOptions
+	Separator string `syntax:"[SEPARATOR c]" json:"separator" doc:"Keep together only the keys of each object: those with the same ID between the prefix and this character"`
+	Split     bool   `syntax:"[SPLIT]" json:"split" doc:"Leave the keys sharded, and run transactions on them once per group, without atomicity; deletes their automatic rules"`
 }
 
 func (r RuleAdd) rule() topology.Rule {
-	return topology.Rule{Name: r.Name, DB: (*int)(r.DB), Prefixes: r.Prefixes}
+	rule := topology.Rule{Name: r.Name, DB: (*int)(r.DB), Prefixes: r.Prefixes, Separator: r.Separator}
+	if r.Split {
+		rule.Kind = topology.RuleSplit
+	} else if r.Separator != "" {
+		rule.Kind = topology.RuleObject
+	}
+	return rule
 }
 
-func (r RuleAdd) Validate() error { return topology.CheckRules([]topology.Rule{r.rule()}) }
+func (r RuleAdd) Validate() error {
+	if r.Split && r.Separator != "" || r.Group != 0 && !r.rule().HasSlot() {
+		return operation.BadArg("give only one of GROUP, SEPARATOR and SPLIT")
+	}
+	return topology.CheckRules([]topology.Rule{r.rule()})
+}
 
 // RuleDel is the request of CODIS.COLOCATE DEL.
 type RuleDel struct {
@@ -149,7 +163,7 @@ func (c RuleChanged) Reply() any {
 type RulePlan struct {
 	operation.Named
 	Ready     bool        `json:"ready" doc:"Whether no check failed"`
-	Slot      SlotID      `json:"slot"`
+	Slot      SlotID      `json:"slot" doc:"0 if the keys stay sharded"`
 	Group     GroupID     `json:"group" doc:"Owner of the slot"`
 	Keys      int64       `json:"keys" doc:"Estimated number of keys that the rule matches"`
 	Bytes     int64       `json:"bytes" doc:"Estimated memory of these keys"`
@@ -157,6 +171,7 @@ type RulePlan struct {
 	MoveBytes int64       `json:"move_bytes"`
 	Seconds   int64       `json:"duration_s" resp:"duration" doc:"Estimated duration in seconds, within the rate limits"`
 	Checks    List[Check] `json:"checks"`
+	Sharded   bool        `json:"sharded" doc:"Whether the rule is for objects or split transactions, and so has no slot"`
 }
 
 // ruleChange is a validated command that adds or deletes a rule.
@@ -165,6 +180,8 @@ type ruleChange struct {
 	slot   int
 	sizes  map[int]keyspace.Load // size of the matching keys, by group
 	checks migrate.Report
+	// sharded is set if the rule has no slot.
+	sharded bool
 }
 
 func (o *Ops) ruleAdd(ctx context.Context, who Caller, r RuleAdd) (RuleChanged, error) {
@@ -180,26 +197,39 @@ func (o *Ops) ruleAdd(ctx context.Context, who Caller, r RuleAdd) (RuleChanged, 
 				notes = append(notes, migrate.Check{Name: "prefix", Result: migrate.ResultWarn, Text: fmt.Sprintf("prefix %q is literal: its * is not a wildcard", prefix)})
 			}
 		}
+		if add.Rule.Kind == topology.RuleSplit {
+			return ruleChange{add, 0, sizes, slices.Concat(notes, superseded, o.preflightSuperseded(ctx, s, r)), true}, nil
+		}
 		homes := slices.DeleteFunc(homeSlots(rest, sizes), func(slot int) bool { return r.Group != 0 && s.Slots[slot].Group != int(r.Group) })
 		if len(homes) == 0 {
 			return ruleChange{}, operation.Refuse(topology.CodeNoGroup, "see CODIS.SLOTS", "group %d does not exist or owns no slots", r.Group)
 		}
+		if !add.Rule.HasSlot() {
+			homes = []int{0}
+		}
 		if superseded != nil { // the checks depend on where the deletion leaves the keys
-			return ruleChange{add, homes[0], sizes, slices.Concat(superseded, notes)}, nil
+			return ruleChange{add, homes[0], sizes, slices.Concat(superseded, notes), !add.Rule.HasSlot()}, nil
 		}
 		change := o.checkHomes(ctx, o.cfg.ScanTimeout, s, add, sizes, homes)
 		change.checks = slices.Concat(notes, change.checks)
 		return change, nil
 	}
+	if r.Split { // it comes first, so that no transaction is left without a rule
+		changed, err := o.changeRule(ctx, who, r.RuleOptions, add.Rule, plan)
+		if err == nil && !r.DryRun {
+			err = o.startDeletingSuperseded(ctx, who, r, changed.Job)
+		}
+		return changed, err
+	}
 	if !r.DryRun && o.cfg.Store.State().Superseded(add.Rule) != nil {
-		if _, err := plan(ctx, o.awaitRuleJob(ctx)); err != nil {
+		if _, err := plan(ctx, o.awaitRuleJob(ctx, add.Rule)); err != nil {
 			return RuleChanged{}, err
 		}
 		if err := o.deleteSuperseded(ctx, who, r); err != nil {
 			return RuleChanged{}, err
 		}
 	}
-	return o.changeRule(ctx, who, r.RuleOptions, plan)
+	return o.changeRule(ctx, who, r.RuleOptions, add.Rule, plan)
 }
 
 // checkHomes returns the change that adds a rule in the first of the slots whose group has room for it, or else in the first slot.
@@ -207,7 +237,7 @@ func (o *Ops) checkHomes(ctx context.Context, timeout time.Duration, s *topology
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for _, add.Rule.Slot = range homes {
-		change := ruleChange{add, add.Rule.Slot, sizes, o.preflightRule(ctx, s, add)}
+		change := ruleChange{add, add.Rule.Slot, sizes, o.preflightRule(ctx, s, add), !add.Rule.HasSlot()}
 		if !slices.ContainsFunc(change.checks, func(c migrate.Check) bool { return c.Name == migrate.CheckMemory && c.Result != migrate.ResultOK }) {
 			return change
 		}
@@ -222,7 +252,9 @@ func (o *Ops) checkHomes(ctx context.Context, timeout time.Duration, s *topology
 func homeSlots(s *topology.State, sizes map[int]keyspace.Load) (slots []int) {
 	rules := map[int]int{}
 	for _, r := range s.Rules {
-		rules[s.Slots[r.Slot].Group]++
+		if r.Kind == topology.RulePin {
+			rules[s.Slots[r.Slot].Group]++
+		}
 	}
 	groups := sortedKeys(s.Groups)
 	slices.SortStableFunc(groups, func(a, b int) int { return cmp.Or(cmp.Compare(sizes[b].Bytes, sizes[a].Bytes), rules[a]-rules[b]) })
@@ -235,7 +267,8 @@ func homeSlots(s *topology.State, sizes map[int]keyspace.Load) (slots []int) {
 }
 
 func (o *Ops) ruleDel(ctx context.Context, who Caller, r RuleDel) (RuleChanged, error) {
-	return o.changeRule(ctx, who, r.RuleOptions, func(ctx context.Context, s *topology.State) (ruleChange, error) {
+	rule, _ := o.cfg.Store.State().Rule(r.Name)
+	return o.changeRule(ctx, who, r.RuleOptions, rule, func(ctx context.Context, s *topology.State) (ruleChange, error) {
 		del := topology.RuleDel{Name: r.Name, Options: r.limits(), Decline: s.Format >= topology.AutoRulesFormat}
 		if _, err := simulate(s, del); err != nil {
 			return ruleChange{}, err
@@ -246,7 +279,7 @@ func (o *Ops) ruleDel(ctx context.Context, who Caller, r RuleDel) (RuleChanged, 
 			return ruleChange{}, err
 		}
 		sizes, notes := o.measureUnit(ctx, s, rule)
-		return ruleChange{del, rule.Slot, sizes, slices.Concat(separated, notes, o.preflightRule(ctx, s, del))}, nil
+		return ruleChange{del, rule.Slot, sizes, slices.Concat(separated, notes, o.preflightRule(ctx, s, del)), !rule.HasSlot()}, nil
 	})
 }
 
@@ -268,8 +301,8 @@ func (o *Ops) preflightRule(ctx context.Context, s *topology.State, body topolog
 }
 
 // changeRule plans a change, and starts its job unless this is a dry run or a check fails.
-func (o *Ops) changeRule(ctx context.Context, who Caller, r RuleOptions, plan func(context.Context, *topology.State) (ruleChange, error)) (RuleChanged, error) {
-	s, timeout := o.awaitRuleJob(ctx), o.cfg.PreflightTimeout
+func (o *Ops) changeRule(ctx context.Context, who Caller, r RuleOptions, rule topology.Rule, plan func(context.Context, *topology.State) (ruleChange, error)) (RuleChanged, error) {
+	s, timeout := o.awaitRuleJob(ctx, rule), o.cfg.PreflightTimeout
 	if r.DryRun {
 		timeout = o.cfg.ScanTimeout
 	}
@@ -301,7 +334,7 @@ func (o *Ops) changeRule(ctx context.Context, who Caller, r RuleOptions, plan fu
 func (c ruleChange) plan(s *topology.State, limits topology.JobOptions) *RulePlan {
 	moving, duration := c.checks.Estimate(s, limits)
 	p := &RulePlan{Ready: c.checks.Err() == nil, Slot: SlotID(c.slot), Group: GroupID(s.Slots[c.slot].Group),
-		MoveKeys: moving.Keys, MoveBytes: moving.Bytes, Seconds: int64(duration.Seconds())}
+		MoveKeys: moving.Keys, MoveBytes: moving.Bytes, Seconds: int64(duration.Seconds()), Sharded: c.sharded}
 	for _, size := range c.sizes {
 		p.Keys, p.Bytes = p.Keys+size.Keys, p.Bytes+size.Bytes
 	}
@@ -311,13 +344,74 @@ func (c ruleChange) plan(s *topology.State, limits topology.JobOptions) *RulePla
 	return p
 }
 
-// awaitRuleJob waits for a rule job that is making progress, so that a script can change several rules in a row.
-func (o *Ops) awaitRuleJob(ctx context.Context) *topology.State {
+// awaitRuleJob waits for the jobs that are in the way of a rule and making progress, so that a script can change several rules in a row.
+func (o *Ops) awaitRuleJob(ctx context.Context, rule topology.Rule) *topology.State {
 	ctx, cancel := context.WithTimeout(ctx, o.cfg.AttachTimeout)
 	defer cancel()
 	s, _ := o.awaitState(ctx, func(s *topology.State) bool {
-		j, ok := s.RuleJob()
-		return !ok || j.State == topology.JobPaused || j.Reason != "" || j.Progress.ETA > int64(o.cfg.AttachTimeout.Seconds())
+		return !slices.ContainsFunc(s.RuleJobs(), func(j topology.Job) bool {
+			other, _ := s.Rule(j.Rule)
+			inTheWay := s.Format < topology.RuleKindsFormat || other.Name == rule.Name || other.Overlaps(rule)
+			return inTheWay && !isHindered(j) && j.Progress.ETA <= int64(o.cfg.AttachTimeout.Seconds())
+		})
 	})
 	return s
+}
+
+// isHindered reports whether a job is paused or blocked.
+func isHindered(j topology.Job) bool { return j.State == topology.JobPaused || j.Reason != "" }
+
+// preflightSuperseded runs the checks for deleting the automatic rules that are in the way of an operator's rule.
+func (o *Ops) preflightSuperseded(ctx context.Context, s *topology.State, r RuleAdd) (report migrate.Report) {
+	for _, name := range s.Superseded(r.rule()) {
+		report = append(report, o.preflightRule(ctx, s, topology.RuleDel{Name: name, Options: r.limits()})...)
+	}
+	return report
+}
+
+// startDeletingSuperseded starts the jobs that delete those rules, and stores the ID of the last one in job.
+func (o *Ops) startDeletingSuperseded(ctx context.Context, who Caller, r RuleAdd, job *uint64) error {
+	for _, name := range o.cfg.Store.State().Superseded(r.rule()) {
+		out, err := o.cfg.Store.Propose(ctx, topology.Command{Who: who.Name, Body: topology.RuleDel{Name: name, Options: r.limits()}})
+		if err = cmp.Or(err, out.Err()); err != nil {
+			return err
+		}
+		*job = out.Epoch
+	}
+	return nil
+}
+
+// deleteSuperseded deletes those rules, and waits for their jobs.
+func (o *Ops) deleteSuperseded(ctx context.Context, who Caller, r RuleAdd) error {
+	if err := checksError(o.preflightSuperseded(ctx, o.cfg.Store.State(), r)); err != nil && !r.Force {
+		return err
+	}
+	for _, name := range o.cfg.Store.State().Superseded(r.rule()) {
+		if err := o.propose(ctx, who, topology.RuleDel{Name: name, Options: r.limits()}); err != nil {
+			return err
+		}
+		s, _ := o.awaitState(ctx, func(s *topology.State) bool {
+			_, running := s.JobFor(name)
+			return !running
+		})
+		if _, left := s.Rule(name); left {
+			return operation.Refuse(topology.CodeBusy, "see CODIS.JOBS, and repeat this command", "automatic rule %s is in the way, and its deletion has not finished", name)
+		}
+	}
+	return nil
+}
+
+// withoutSuperseded returns the state that deleteSuperseded would leave, and a check that names the deleted rules.
+func withoutSuperseded(s *topology.State, r topology.Rule) (*topology.State, migrate.Report) {
+	names := s.Superseded(r)
+	if names == nil {
+		return s, nil
+	}
+	rest, when := *s, "first"
+	if r.Kind == topology.RuleSplit {
+		when = "too"
+	}
+	rest.Rules = slices.DeleteFunc(slices.Clone(s.Rules), func(old topology.Rule) bool { return slices.Contains(names, old.Name) })
+	return &rest, migrate.Report{{Name: "colocation", Result: migrate.ResultWarn,
+		Text: fmt.Sprintf("automatic rule %s is deleted %s, which distributes its keys", strings.Join(names, ", "), when)}}
 }

@@ -8,17 +8,12 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
-	"codis/admin/internal/operation"
-	"codis/migrate"
-	"codis/migrate/keyspace"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 	"codis/router/affinity"
-	"codis/router/bytesize"
 	"codis/router/resp"
 )
 
@@ -29,12 +24,15 @@ const (
 	demandCommand = "CODIS.DEMAND"
 	// demandRetry is the interval at which a demand is retried while the cluster cannot act on it.
 	demandRetry = 100 * time.Millisecond
-	// Clients wait for the checks, so these sample few keys and give up early. The job itself checks each key.
-	demandSample  = 20_000
-	demandChecks  = 500 * time.Millisecond
-	refusalExpiry = 10 * time.Second
+	// demandChecks bounds the checks that clients wait for. The job itself checks each key.
+	demandChecks = 500 * time.Millisecond
+	// A refusal is repeated for refusalExpiry, or for abandonedExpiry if its job was abandoned.
+	refusalExpiry   = 10 * time.Second
+	abandonedExpiry = 10 * time.Minute
 	// jobUnit is the duration for which a job counts once against colocate-max-jobs.
 	jobUnit = 30 * time.Second
+	// maxScanningJobs is the number of automatic jobs that may scan the servers at the same time.
+	maxScanningJobs = 4
 )
 
 // errNotNow means that a demand should be retried.
@@ -42,15 +40,17 @@ var errNotNow = errors.New("the cluster cannot add a rule now")
 
 // autoRules is the state of the automatic rules on the leader.
 type autoRules struct {
-	// turn has capacity one, and is full while a demand is being served. It guards jobs and refusals.
+	// turn has capacity one, and is full while a rule is being planned. It guards jobs.
 	turn chan struct{}
-	// jobs has one entry per jobUnit of each job in the last hour.
-	jobs     []time.Time
-	refusals map[string]autoRefusal
+	// jobs holds the start time of each job in the last hour that has counted against colocate-max-jobs.
+	jobs []time.Time
 
-	// mu is held while a rule is proposed. operators counts the commands in progress that a rule job would get in the way of.
-	mu        sync.Mutex
+	// mu guards the fields below, and is held while a rule is proposed.
+	mu sync.Mutex
+	// operators counts the commands in progress that a rule job would get in the way of.
 	operators int
+	// refusals is indexed by refusalKey.
+	refusals map[string]autoRefusal
 }
 
 type autoRefusal struct {
@@ -58,12 +58,10 @@ type autoRefusal struct {
 	until  time.Time
 }
 
-// Colocate implements router.Config.Colocate.
+// Colocate implements router.Config.Colocate. It returns context.DeadlineExceeded once there has been no progress for hold-deadline.
 func (o *Ops) Colocate(ctx context.Context, d affinity.Demand) error {
-	ctx, cancel := context.WithTimeout(ctx, o.cfg.AttachTimeout)
-	defer cancel()
 	d.Client = o.via(d.Client).Name
-	for {
+	for stalled := (time.Time{}); ; {
 		serve := o.forwardDemand
 		if o.cfg.Store.IsLeader() {
 			serve = o.serveDemand
@@ -71,12 +69,19 @@ func (o *Ops) Colocate(ctx context.Context, d affinity.Demand) error {
 		if err := serve(ctx, d); !errors.Is(err, errNotNow) {
 			return err
 		}
+		if stalled = cmp.Or(stalled, time.Now()); time.Since(stalled) >= o.holdDeadline() {
+			return context.DeadlineExceeded
+		}
 		select {
 		case <-time.After(demandRetry):
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
+}
+
+func (o *Ops) holdDeadline() time.Duration {
+	return o.cfg.Store.State().Settings.Duration("hold-deadline")
 }
 
 // forwardDemand sends a demand to the leader, which replies with the reason for a refusal, an empty string, or an error for errNotNow.
@@ -94,11 +99,9 @@ func (o *Ops) forwardDemand(ctx context.Context, d affinity.Demand) error {
 
 // serveForwardedDemand is the other side of forwardDemand.
 func (o *Ops) serveForwardedDemand(ctx context.Context, text []byte) []byte {
-	ctx, cancel := context.WithTimeout(ctx, o.cfg.AttachTimeout)
-	defer cancel()
 	var d affinity.Demand
 	err := json.Unmarshal(text, &d)
-	if err == nil && len(d.Family) > 0 {
+	if err == nil && len(d.Family) > 0 && len(d.Keys) > 0 {
 		err = o.serveDemand(ctx, d)
 	}
 	switch {
@@ -110,105 +113,232 @@ func (o *Ops) serveForwardedDemand(ctx context.Context, text []byte) []byte {
 	return resp.AppendBulkString(nil, "")
 }
 
-// serveDemand runs rule jobs until the keys of a demand are in one slot.
-func (o *Ops) serveDemand(ctx context.Context, d affinity.Demand) error {
+// serveDemand runs rule jobs until the keys of a demand are in one slot. It also returns nil after a while if the jobs are still making
+// progress, and the node then repeats the demand.
+func (o *Ops) serveDemand(parent context.Context, d affinity.Demand) error {
+	ctx, cancel := context.WithTimeout(parent, o.cfg.AttachTimeout/2)
+	defer cancel()
+	for {
+		blockers, err := o.advance(ctx, d)
+		if err == nil && len(blockers) > 0 {
+			err = o.awaitProgress(ctx, blockers)
+		}
+		if ctx.Err() != nil && parent.Err() == nil && len(blockers) > 0 {
+			return nil
+		}
+		if err != nil || len(blockers) == 0 {
+			return err
+		}
+	}
+}
+
+// awaitProgress waits until one of the jobs has finished or completed a cutover. It returns errNotNow if all are hindered.
+func (o *Ops) awaitProgress(ctx context.Context, jobs []topology.Job) error {
+	var stuck bool
+	_, ok := o.awaitState(ctx, func(s *topology.State) bool {
+		stuck = !o.cfg.Store.IsLeader() || !slices.ContainsFunc(jobs, func(j topology.Job) bool { return !isHindered(s.Jobs[j.ID]) })
+		return stuck || slices.ContainsFunc(jobs, func(j topology.Job) bool {
+			now, exists := s.Jobs[j.ID]
+			return !exists || now.State.Finished() || now.Progress.SlotsDone != j.Progress.SlotsDone
+		})
+	})
+	if stuck || !ok {
+		return errNotNow
+	}
+	return nil
+}
+
+// advance starts the next job for a demand. It returns the jobs to wait for before the next step, or none if the keys are in one slot.
+func (o *Ops) advance(ctx context.Context, d affinity.Demand) (blockers []topology.Job, _ error) {
+	if blockers = changingKeys(o.cfg.Store.State(), d); blockers != nil {
+		return blockers, nil
+	}
 	select {
 	case o.auto.turn <- struct{}{}:
 		defer func() { <-o.auto.turn }()
 	case <-ctx.Done():
-		return errNotNow
+		return nil, errNotNow
 	}
-	for {
-		s, idle := o.awaitState(ctx, func(s *topology.State) bool {
-			_, running := s.RuleJob()
-			return !running || inEffect(s, d)
-		})
-		if !idle || !o.cfg.Store.IsLeader() {
-			return errNotNow
-		}
-		if !s.AutoRules() {
-			return errors.New("the setting colocate is not auto")
-		}
-		step, err := affinity.Plan(s, s.Placement(), d)
-		if step == nil || err != nil {
-			return err
-		}
-		if err := o.addAutomatic(ctx, s, *step); err != nil {
-			return err
-		}
+	s := o.cfg.Store.State()
+	switch blockers = changingKeys(s, d); {
+	case !o.cfg.Store.IsLeader():
+		return nil, errNotNow
+	case !s.AutoRules():
+		return nil, errors.New("the setting colocate is not auto")
+	case blockers != nil:
+		return blockers, nil
 	}
+	var reasons affinity.Reasons
+	for _, option := range affinity.Options(s, s.Placement(), d) {
+		err := cmp.Or(option.Err, o.auto.refusalOf(s, option.Rule))
+		if err == nil {
+			blockers, err = o.addAutomatic(ctx, s, option.Step)
+		}
+		if err == nil || errors.Is(err, errNotNow) {
+			return blockers, err
+		}
+		reasons.Add(err)
+	}
+	return nil, reasons.Err()
 }
 
-// inEffect reports whether a running job has already moved the keys of a demand, and only has to delete them on their source. A
-// database rule must finish, because DBSIZE in a transaction would count the job's own keys.
-func inEffect(s *topology.State, d affinity.Demand) bool {
-	j, adding := s.AutomaticJob()
-	if r, _ := s.Rule(j.Rule); !adding || len(r.Except) > 0 || len(r.Prefixes) == 0 || j.State != topology.JobRunning {
-		return false
+// changingKeys returns the jobs that have yet to decide where the keys of a demand are. A job that only has to delete them on their source
+// does not count. That of a database rule does, because DBSIZE in a transaction would count the job's own keys.
+func changingKeys(s *topology.State, d affinity.Demand) (jobs []topology.Job) {
+	for _, j := range s.RuleJobs() {
+		r, _ := s.Rule(j.Rule)
+		inEffect := j.Kind == topology.JobColocate && j.State == topology.JobRunning && !r.Partial() && len(r.Prefixes) > 0
+		if !inEffect && d.Overlaps(r) {
+			jobs = append(jobs, j)
+		}
 	}
-	step, err := affinity.Plan(s, s.Placement(), d)
-	return step == nil && err == nil
+	return jobs
 }
 
-// addAutomatic starts the job for a step, unless that exceeds a limit.
-func (o *Ops) addAutomatic(ctx context.Context, s *topology.State, step affinity.Step) (err error) {
-	a, now := &o.auto, time.Now()
-	scope := fmt.Sprint(*step.Rule.DB, step.Rule.Prefixes, s.Settings.Int("colocate-max-share"))
-	maps.DeleteFunc(a.refusals, func(_ string, r autoRefusal) bool { return now.After(r.until) })
-	if r, ok := a.refusals[scope]; ok {
-		return r.reason
-	}
-	if limit := s.Settings.Int("colocate-max-jobs"); a.recentJobs(s, now) >= limit {
-		return fmt.Errorf("the limit of %d jobs per hour is reached (colocate-max-jobs)", limit)
-	}
-	defer func() {
-		if err != nil && !errors.Is(err, errNotNow) {
-			a.refusals[scope] = autoRefusal{err, time.Now().Add(refusalExpiry)}
+// jobsInTheWay returns the rule jobs of which one must finish before that for r can start.
+func jobsInTheWay(s *topology.State, r topology.Rule) []topology.Job {
+	var scanning []topology.Job
+	for _, j := range s.RuleJobs() {
+		other, _ := s.Rule(j.Rule)
+		if s.Format < topology.RuleKindsFormat || other.Overlaps(r) {
+			return []topology.Job{j}
 		}
-	}()
-	if a.operatorActive() || !o.mastersRespond(ctx, s) {
-		return errNotNow
+		if other.Auto != nil && other.Kind != topology.RuleExact && !isHindered(j) {
+			scanning = append(scanning, j)
+		}
 	}
-	sizes, homes, err := o.homesFor(ctx, s, step)
+	if r.Kind == topology.RuleExact || len(scanning) < maxScanningJobs {
+		return nil
+	}
+	return scanning
+}
+
+// addAutomatic starts the job for a step, unless that exceeds a limit. It returns that job, or those that must finish first.
+func (o *Ops) addAutomatic(ctx context.Context, s *topology.State, step affinity.Step) ([]topology.Job, error) {
+	a, scans := &o.auto, step.Rule.Kind != topology.RuleExact
+	if limit := s.Settings.Int("colocate-max-jobs"); scans && a.recentJobs(s, time.Now()) >= limit {
+		return nil, fmt.Errorf("the limit of %d jobs per hour is reached (colocate-max-jobs)", limit)
+	}
+	if blockers := jobsInTheWay(s, step.Rule); blockers != nil {
+		return blockers, nil
+	}
+	if a.operatorActive() {
+		return nil, errNotNow
+	}
+	add, err := o.planAutomatic(ctx, s, step)
+	if err != nil && (ctx.Err() != nil || !o.mastersRespond(ctx, o.cfg.Store.State(), groupsOfRule(s, step.Rule))) {
+		return nil, errNotNow
+	}
 	if err != nil {
-		return err
+		a.refuse(s, step.Rule, err, refusalExpiry)
+		return nil, err
 	}
+	job, err := o.proposeAutomatic(ctx, s, add)
+	if err != nil {
+		return nil, err
+	}
+	if scans {
+		a.jobs = append(a.jobs, time.Now())
+	}
+	return []topology.Job{job}, nil
+}
+
+// planAutomatic returns the command for a step, with the best slot that passes the checks.
+func (o *Ops) planAutomatic(ctx context.Context, s *topology.State, step affinity.Step) (topology.RuleAdd, error) {
+	add := topology.RuleAdd{Rule: step.Rule, Replace: true, Options: topology.JobOptions{Consent: true}}
+	sizes, homes, err := o.homesFor(ctx, s, step, demandSample)
+	if err != nil {
+		return add, err
+	}
+	if step.Wider != nil {
+		add.Rule.Auto.Obstacle = o.obstacleTo(ctx, s, *step.Wider)
+	}
+	idle := *s // migrations will yield
+	idle.Jobs = maps.Clone(s.Jobs)
+	maps.DeleteFunc(idle.Jobs, func(_ uint64, j topology.Job) bool { return j.Rule == "" })
+	change := o.checkHomes(ctx, demandChecks, &idle, add, sizes, homes)
+	if change.checks.Err() != nil { // the checks may only have been too hasty
+		change = o.checkHomes(ctx, o.cfg.PreflightTimeout, &idle, add, sizes, homes)
+	}
+	if err := change.checks.Err(); err != nil {
+		return add, fmt.Errorf("a check failed: %w", err)
+	}
+	add.Rule.Slot = change.slot
+	return add, nil
+}
+
+// proposeAutomatic interrupts the migrations and commits a rule that was planned for state s, unless that plan is outdated or an
+// operator's command is in progress.
+func (o *Ops) proposeAutomatic(ctx context.Context, s *topology.State, add topology.RuleAdd) (topology.Job, error) {
 	if mover, ok := o.cfg.Mover.(interface{ Yield() func() }); ok {
 		defer mover.Yield()()
 	}
-	add := topology.RuleAdd{Rule: step.Rule, Replace: true, Options: topology.JobOptions{Consent: true}}
-	ready, ok := o.awaitState(ctx, func(next *topology.State) bool {
-		_, err := simulate(next, add)
-		return next.Unassigned() > 0 || !errors.Is(err, &topology.Error{Code: topology.CodeBusy})
-	})
-	if !ok || !ready.SameRules(s) || ready.Slots != s.Slots {
-		return errNotNow
+	if !o.awaitYield(ctx) {
+		return topology.Job{}, errNotNow
 	}
-	change := o.checkHomes(ctx, demandChecks, ready, add, sizes, homes)
-	if change.checks.Err() != nil { // the checks may only have been too hasty
-		change = o.checkHomes(ctx, o.cfg.PreflightTimeout, ready, add, sizes, homes)
-	}
-	if err := change.checks.Err(); err != nil {
-		if !o.mastersRespond(ctx, o.cfg.Store.State()) {
-			return errNotNow
-		}
-		a.jobs = append(a.jobs, now) // it has interrupted the migrations
-		return fmt.Errorf("a check failed: %w", err)
-	}
-	return o.proposeAutomatic(ctx, ready, change.body, step.Rule.Auto.Client)
-}
-
-// proposeAutomatic commits a rule that was planned for state s, unless an operator's command is in progress.
-func (o *Ops) proposeAutomatic(ctx context.Context, s *topology.State, add topology.Body, client string) error {
 	a := &o.auto
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	latest := o.cfg.Store.State()
-	if a.operators > 0 || !latest.SameRules(s) || !latest.AutoRules() ||
-		o.commit(ctx, topology.Command{Who: client, ExpectEpoch: latest.Epoch, Body: add}) != nil {
-		return errNotNow
+	if a.operators > 0 || !latest.AutoRules() || !slices.Equal(overlappingRules(s, add.Rule), overlappingRules(latest, add.Rule)) {
+		return topology.Job{}, errNotNow
 	}
-	a.jobs = append(a.jobs, time.Now())
+	out, err := o.cfg.Store.Propose(ctx, topology.Command{Who: add.Rule.Auto.Client, Body: add})
+	if cmp.Or(err, out.Err()) != nil {
+		return topology.Job{}, errNotNow
+	}
+	return topology.Job{ID: out.Epoch}, nil
+}
+
+// awaitYield reports whether the migrations have abandoned or finished their batches. It gives up on one that is hindered.
+func (o *Ops) awaitYield(ctx context.Context) bool {
+	migrating := func(s *topology.State, test func(topology.Job) bool) bool {
+		return slices.ContainsFunc(slices.Collect(maps.Values(s.Jobs)), func(j topology.Job) bool { return j.Rule == "" && len(j.Batches) > 0 && test(j) })
+	}
+	for ctx.Err() == nil {
+		limited, cancel := context.WithTimeout(ctx, o.holdDeadline())
+		s, done := o.awaitState(limited, func(s *topology.State) bool { return !migrating(s, func(topology.Job) bool { return true }) })
+		if cancel(); done || migrating(s, isHindered) {
+			return done
+		}
+	}
+	return false
+}
+
+// overlappingRules identifies the rules that a plan for r depends on.
+func overlappingRules(s *topology.State, r topology.Rule) (rules []string) {
+	for _, other := range s.Rules {
+		if other.Overlaps(r) {
+			rules = append(rules, fmt.Sprint(other.Name, other.Slot, other.Prefixes))
+		}
+	}
+	return rules
+}
+
+// refusalKey identifies the rules that get the same refusal.
+func refusalKey(s *topology.State, r topology.Rule) string {
+	return fmt.Sprint(r.Kind, *r.DB, r.Prefixes, s.Settings.Int("colocate-max-share"))
+}
+
+// refuse remembers for a while why a rule cannot be added.
+func (a *autoRules) refuse(s *topology.State, r topology.Rule, reason error, duration time.Duration) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	now := time.Now()
+	maps.DeleteFunc(a.refusals, func(_ string, r autoRefusal) bool { return now.After(r.until) })
+	a.refusals[refusalKey(s, r)] = autoRefusal{reason, now.Add(duration)}
+}
+
+// refusalOf returns the remembered reason why a rule cannot be added, or nil.
+func (a *autoRules) refusalOf(s *topology.State, r topology.Rule) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if r.DB == nil {
+		return nil
+	}
+	if refusal := a.refusals[refusalKey(s, r)]; time.Now().Before(refusal.until) {
+		return refusal.reason
+	}
 	return nil
 }
 
@@ -218,7 +348,7 @@ func (a *autoRules) recentJobs(s *topology.State, now time.Time) int {
 	a.jobs = slices.DeleteFunc(a.jobs, func(at time.Time) bool { return at.Before(since) })
 	n := len(a.jobs)
 	for _, j := range s.Jobs {
-		if r, _ := s.Rule(j.Rule); r.Auto != nil && j.EndedAt > since.UnixMilli() {
+		if r, _ := s.Rule(j.Rule); r.Auto != nil && r.Kind != topology.RuleExact && j.EndedAt > since.UnixMilli() {
 			n += int((j.EndedAt - max(j.CreatedAt, since.UnixMilli())) / jobUnit.Milliseconds())
 		}
 	}
@@ -231,7 +361,7 @@ func (a *autoRules) operatorActive() bool {
 	return a.operators > 0
 }
 
-// suspendAutoRules waits for the job of an automatic rule, if it is making progress. No other one starts until resume is called.
+// suspendAutoRules waits for the jobs of automatic rules that are making progress. No other one starts until resume is called.
 func (o *Ops) suspendAutoRules(ctx context.Context) (resume func()) {
 	count := func(n int) {
 		o.auto.mu.Lock()
@@ -240,8 +370,10 @@ func (o *Ops) suspendAutoRules(ctx context.Context) (resume func()) {
 	}
 	count(1)
 	o.awaitState(ctx, func(s *topology.State) bool {
-		j, running := s.AutomaticJob()
-		return !running || j.State == topology.JobPaused || j.Reason != "" && time.Since(time.UnixMilli(j.CreatedAt)) > o.cfg.AttachTimeout
+		return !slices.ContainsFunc(s.RuleJobs(), func(j topology.Job) bool {
+			hopeless := j.State == topology.JobPaused || j.Reason != "" && time.Since(time.UnixMilli(j.CreatedAt)) > o.cfg.AttachTimeout
+			return s.IsAutomatic(j) && !hopeless
+		})
 	})
 	return func() { count(-1) }
 }
@@ -263,11 +395,11 @@ func (o *Ops) awaitState(ctx context.Context, condition func(*topology.State) bo
 	}
 }
 
-// mastersRespond reports whether every group with slots has a master that responds and is not being replaced.
-func (o *Ops) mastersRespond(ctx context.Context, s *topology.State) bool {
+// mastersRespond reports whether each of the groups has a master that responds, has been probed and is not being replaced.
+func (o *Ops) mastersRespond(ctx context.Context, s *topology.State, groups []int) bool {
 	var masters []redis.Target
-	for id := range groupsWithSlots(s) {
-		if s.Groups[id].Promotion != nil {
+	for _, id := range groups {
+		if s.Groups[id].Promotion != nil || o.cfg.Health()[s.Groups[id].Master].Memory <= 0 {
 			return false
 		}
 		masters = append(masters, masterOf(s, id))
@@ -284,44 +416,6 @@ func groupsWithSlots(s *topology.State) map[int]bool {
 	return groups
 }
 
-// homesFor measures the keys of a step, and returns the slots that it can have without exceeding colocate-max-share, the best first.
-func (o *Ops) homesFor(ctx context.Context, s *topology.State, step affinity.Step) (sizes map[int]keyspace.Load, homes []int, err error) {
-	if n := s.Unassigned(); n > 0 {
-		return nil, nil, fmt.Errorf("%d slots are unassigned", n)
-	}
-	unit := s.Unit(step.Rule)
-	sizes, err = o.sample(ctx, sortedKeys(groupsWithSlots(s)), func(group int) keyspace.Survey {
-		survey := keyspace.Matching(masterOf(s, group), unit)
-		survey.MaxKeys = demandSample
-		return survey
-	})
-	if err != nil {
-		return nil, nil, fmt.Errorf("its size cannot be measured: %w", err)
-	}
-	var total int64
-	for _, size := range sizes {
-		total += size.Bytes
-	}
-	if homes = homeSlots(s, sizes); step.Pinned {
-		homes = []int{step.Rule.Slot}
-	}
-	health, share := o.cfg.Health(), int64(s.Settings.Int("colocate-max-share"))
-	probed := true
-	homes = slices.DeleteFunc(homes, func(slot int) bool {
-		h := health[s.Groups[s.Slots[slot].Group].Master]
-		memory := cmp.Or(h.MaxMemory, h.HostMemory())
-		probed = probed && h.Memory > 0
-		return total > memory*share/100 && (memory > 0 || h.Memory <= 0) // some hosted servers report no limit
-	})
-	if len(homes) == 0 && !probed {
-		return nil, nil, errNotNow
-	}
-	if len(homes) == 0 {
-		return nil, nil, fmt.Errorf("it would hold %s, more than %d%% of a server's memory (colocate-max-share)", bytesize.Format(total), share)
-	}
-	return sizes, homes, nil
-}
-
 // recordedRules returns the automatic rules that the recorded traffic needs before a cluster gets its second group, and the state with
 // them. reasons explains why there are no others.
 func (o *Ops) recordedRules(ctx context.Context, s *topology.State, record affinity.Record) (adds []topology.RuleAdd, _ *topology.State, reasons []string) {
@@ -330,7 +424,7 @@ func (o *Ops) recordedRules(ctx context.Context, s *topology.State, record affin
 		step, err := affinity.Plan(s, s.Placement(), demands[0])
 		var homes []int
 		if err == nil && step != nil {
-			_, homes, err = o.homesFor(ctx, s, *step)
+			_, homes, err = o.homesFor(ctx, s, *step, demandSample)
 		}
 		if err == nil && step != nil {
 			add, next := topology.RuleAdd{Rule: step.Rule, Replace: true}, s
@@ -345,37 +439,4 @@ func (o *Ops) recordedRules(ctx context.Context, s *topology.State, record affin
 		}
 	}
 	return adds, s, reasons
-}
-
-// deleteSuperseded deletes the automatic rules that are in the way of an operator's rule, and waits for their jobs.
-func (o *Ops) deleteSuperseded(ctx context.Context, who Caller, r RuleAdd) error {
-	for _, name := range o.cfg.Store.State().Superseded(r.rule()) {
-		del := topology.RuleDel{Name: name, Options: r.limits()}
-		if err := checksError(o.preflightRule(ctx, o.cfg.Store.State(), del)); err != nil && !r.Force {
-			return err
-		}
-		if err := o.propose(ctx, who, del); err != nil {
-			return err
-		}
-		s, _ := o.awaitState(ctx, func(s *topology.State) bool {
-			_, running := s.RuleJob()
-			return !running
-		})
-		if _, left := s.Rule(name); left {
-			return operation.Refuse(topology.CodeBusy, "see CODIS.JOBS, and repeat this command", "automatic rule %s is in the way, and its deletion has not finished", name)
-		}
-	}
-	return nil
-}
-
-// withoutSuperseded returns the state that deleteSuperseded would leave, and a check that names the deleted rules.
-func withoutSuperseded(s *topology.State, r topology.Rule) (*topology.State, migrate.Report) {
-	names := s.Superseded(r)
-	if names == nil {
-		return s, nil
-	}
-	rest := *s
-	rest.Rules = slices.DeleteFunc(slices.Clone(s.Rules), func(old topology.Rule) bool { return slices.Contains(names, old.Name) })
-	return &rest, migrate.Report{{Name: "colocation", Result: migrate.ResultWarn,
-		Text: fmt.Sprintf("automatic rule %s is deleted first, which distributes its keys", strings.Join(names, ", "))}}
 }

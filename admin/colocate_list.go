@@ -22,51 +22,110 @@ type Rule struct {
 	Name      string       `json:"name"`
 	DB        *Database    `json:"db" doc:"Null for all databases"`
 	Prefixes  List[string] `json:"prefixes" doc:"Empty for a whole database"`
-	Slot      SlotID       `json:"slot"`
-	Group     *GroupID     `json:"group" doc:"Owner of the slot"`
+	Slot      SlotID       `json:"slot" doc:"0 if the keys stay sharded"`
+	Group     *GroupID     `json:"group" doc:"Owner of the slot; null if the keys stay sharded"`
 	State     string       `json:"state" enum:"active,adding,deleting"`
 	Job       *uint64      `json:"job" doc:"The job that is adding or deleting the rule"`
-	Keys      *int64       `json:"keys" doc:"Estimated number of keys in the slot's group; null if its master cannot be read"`
+	Keys      *int64       `json:"keys" doc:"Estimated number of keys; null if a master cannot be read, or for split transactions"`
 	Bytes     *int64       `json:"bytes" doc:"Estimated memory of these keys"`
 	Automatic bool         `json:"automatic" doc:"Whether the leader added the rule for a client's request"`
 	Command   Text         `json:"command" doc:"The latest command that added or widened an automatic rule"`
 	Client    Text         `json:"client" doc:"The client that sent that command"`
+	Kind      string       `json:"kind" enum:"pin,exact,object,split" doc:"pin: all keys share one slot; exact: the same, for the listed keys only; object: the keys with one ID share a slot; split: transactions run once per group"`
+	Separator Text         `json:"separator" doc:"The character that ends the ID, in a rule for objects"`
 }
 
-// surveyByRule returns a survey of a group that counts keys by the index of their rule.
-func surveyByRule(s *topology.State, group int) keyspace.Survey {
-	placement, index := s.Placement(), map[*topology.Rule]int{}
-	for i := range s.Rules {
-		index[&s.Rules[i]] = i + 1
+// ruleSizes holds the size of the keys of rules, by name and group. A group that could not be measured is absent.
+type ruleSizes map[string]map[int]ruleSize
+
+type ruleSize struct {
+	topology.SlotLoad
+	// largest is the size of the rule's largest slot.
+	largest topology.SlotLoad
+}
+
+// groupsWithKeys returns the groups that have the keys of an existing rule.
+func groupsWithKeys(s *topology.State, r topology.Rule) []int {
+	switch {
+	case r.Kind == topology.RuleObject:
+		return sortedKeys(groupsWithSlots(s))
+	case r.HasSlot() && s.Slots[r.Slot].Group != 0:
+		return []int{s.Slots[r.Slot].Group}
 	}
-	return keyspace.Survey{Target: masterOf(s, group), Memory: true, Owns: func(i int) bool { return i >= 0 }, Classify: func(db int, key []byte) int {
-		_, by := placement.Locate(db, key)
-		return index[by] - 1
-	}}
+	return nil
+}
+
+// measureRules measures exact keys one by one, and the other rules in a sample of up to the given number of keys per group.
+func (o *Ops) measureRules(ctx context.Context, s *topology.State, sample int64) ruleSizes {
+	// rules holds the indexes of the rules to measure, by database and group. The database is -1 for the sample.
+	rules, sizes, placement, index := map[int]map[int][]int{}, ruleSizes{}, s.Placement(), map[*topology.Rule]int{}
+	for i, r := range s.Rules {
+		db := -1
+		if index[&s.Rules[i]], sizes[r.Name] = i, (map[int]ruleSize{}); r.Kind == topology.RuleExact {
+			db = *r.DB
+		}
+		for _, group := range groupsWithKeys(s, r) {
+			if rules[db] == nil {
+				rules[db] = map[int][]int{}
+			}
+			rules[db][group] = append(rules[db][group], i)
+		}
+	}
+	for db, byGroup := range rules {
+		loads, _ := o.sample(ctx, sortedKeys(byGroup), func(group int) keyspace.Survey {
+			survey := keyspace.ForRule(masterOf(s, group), topology.Rule{}, func(db int, key []byte) int {
+				slot, by := placement.Locate(db, key)
+				if i, ok := index[by]; ok {
+					return i*topology.SlotCount + slot
+				}
+				return -1
+			})
+			for _, i := range byGroup[group] {
+				survey.Keys = append(survey.Keys, s.Rules[i].Keys()...)
+			}
+			if survey.MaxKeys = sample; db >= 0 {
+				survey.DB = &db
+			}
+			return survey
+		})
+		for group, load := range loads {
+			byRule := map[int]ruleSize{}
+			for class, one := range load.Slots {
+				size := byRule[class/topology.SlotCount]
+				if size.Keys, size.Bytes = size.Keys+one.Keys, size.Bytes+one.Bytes; one.Bytes >= size.largest.Bytes {
+					size.largest = one
+				}
+				byRule[class/topology.SlotCount] = size
+			}
+			for _, i := range byGroup[group] {
+				sizes[s.Rules[i].Name][group] = byRule[i]
+			}
+		}
+	}
+	return sizes
 }
 
 func (o *Ops) rules(ctx context.Context, who Caller, _ none) (list List[Rule], _ error) {
-	s, homes := o.cfg.Store.State(), map[int]bool{}
+	s := o.cfg.Store.State()
+	sizes := o.measureRules(ctx, s, 0)
 	for _, r := range s.Rules {
-		homes[s.Slots[r.Slot].Group] = true
-	}
-	delete(homes, 0)
-	loads, _ := o.sample(ctx, sortedKeys(homes), func(group int) keyspace.Survey { return surveyByRule(s, group) })
-	job, _ := s.RuleJob()
-	for i, r := range s.Rules {
-		group := s.Slots[r.Slot].Group
-		rule := Rule{Name: r.Name, DB: (*Database)(r.DB), Prefixes: r.Prefixes, Slot: SlotID(r.Slot), Group: orNull(GroupID(group)), State: "active"}
+		rule := Rule{Name: r.Name, DB: (*Database)(r.DB), Prefixes: r.Prefixes, Slot: SlotID(r.Slot), State: "active", Kind: cmp.Or(string(r.Kind), "pin"), Separator: Text(r.Separator)}
+		if r.HasSlot() {
+			rule.Group = orNull(GroupID(s.Slots[r.Slot].Group))
+		}
 		if r.Auto != nil {
 			rule.Automatic, rule.Command, rule.Client, rule.Prefixes = true, Text(r.Auto.Command), Text(r.Auto.Client), visiblePrefixes(who, r)
 		}
-		if job.Rule == r.Name {
+		if job, changing := s.JobFor(r.Name); changing {
 			if rule.State, rule.Job = "adding", &job.ID; job.Kind == topology.JobDistribute {
 				rule.State = "deleting"
 			}
 		}
-		if load, ok := loads[group]; ok {
-			size := load.Slots[i]
-			rule.Keys, rule.Bytes = &size.Keys, &size.Bytes
+		if n := len(sizes[r.Name]); n > 0 && n == len(groupsWithKeys(s, r)) {
+			rule.Keys, rule.Bytes = new(int64), new(int64)
+			for _, size := range sizes[r.Name] {
+				*rule.Keys, *rule.Bytes = *rule.Keys+size.Keys, *rule.Bytes+size.Bytes
+			}
 		}
 		list = append(list, rule)
 	}
@@ -76,7 +135,7 @@ func (o *Ops) rules(ctx context.Context, who Caller, _ none) (list List[Rule], _
 // visiblePrefixes returns the prefixes of an automatic rule, which derive from key names, as the caller may see them.
 func visiblePrefixes(who Caller, r topology.Rule) []string {
 	prefixes := slices.Clone(r.Prefixes)
-	for i, p := range prefixes {
+	for i, p := range r.Literals() {
 		if !who.user.MayRead(strings.TrimSuffix(p, topology.Exact)) {
 			prefixes[i] = usertext.Hidden
 		}
@@ -113,8 +172,11 @@ func (o *Ops) ruleLookup(_ context.Context, _ Caller, r ruleLookup) (list List[K
 
 // measureUnit returns the size of a rule's keys in each group, and a warning if any group could not be measured.
 func (o *Ops) measureUnit(ctx context.Context, s *topology.State, r topology.Rule) (map[int]keyspace.Load, migrate.Report) {
-	unit := s.Unit(r)
-	loads, err := o.sample(ctx, sortedKeys(s.Groups), func(group int) keyspace.Survey { return keyspace.Matching(masterOf(s, group), unit) })
+	classify := classifier(s, r)
+	if r.Kind == topology.RuleSplit { // it places no key, but matches those that it would pin
+		classify = classifier(new(topology.State), topology.Rule{Name: r.Name, DB: r.DB, Prefixes: r.Prefixes})
+	}
+	loads, err := o.sample(ctx, sortedKeys(s.Groups), func(group int) keyspace.Survey { return keyspace.ForRule(masterOf(s, group), r, classify) })
 	if err != nil {
 		return loads, migrate.Report{{Name: "size", Result: migrate.ResultWarn, Text: "the size is incomplete: " + err.Error()}}
 	}

@@ -69,7 +69,7 @@ func TestExportImportRoundTrip(t *testing.T) {
 	whole := strings.Replace(text, `"user": "joe"`, `"user": "joe", "password": "own"`, 1)
 	before := c.mustSend(t, "CODIS.EXPORT").Text()
 	dry := strings.Join(c.mustSend(t, "CODIS.IMPORT", whole, "DRYRUN").Strings(), "\n")
-	if !strings.Contains(dry, "would import 2 groups with 3 servers, 601 slots, 3 settings") || strings.Contains(dry, "password of group") {
+	if !strings.Contains(dry, "would import 2 groups with 3 servers, 601 slots, 5 settings") || strings.Contains(dry, "password of group") {
 		t.Errorf("dry run:\n%s", dry)
 	}
 	if got := c.mustSend(t, "CODIS.EXPORT").Text(); got != before {

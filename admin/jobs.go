@@ -137,8 +137,7 @@ func (o *Ops) jobView(j topology.Job) Job {
 		KeysPerSecond: int64(math.Round(p.KeysPerSecond)), Live: known, Reason: Text(j.Reason), Who: j.Who, CreatedAt: j.CreatedAt, EndedAt: orNull(j.EndedAt),
 		Options: JobOptions{Consent: j.Options.Consent, KeysPerSecond: j.Options.KeysPerSecond, BytesPerSecond: j.Options.BytesPerSecond}, Moves: j.Moves}
 	if j.Rule != "" {
-		auto, ok := o.cfg.Store.State().AutomaticJob()
-		v.Automatic = ok && auto.ID == j.ID
+		v.Automatic = !j.State.Finished() && o.cfg.Store.State().IsAutomatic(j)
 	}
 	if p.ETA >= 0 {
 		left := int64(p.KeysPerSecond * float64(p.ETA))

@@ -240,8 +240,11 @@ func (o *Ops) rebalance(ctx context.Context, who Caller, r Rebalance) (Moved, er
 // as an average group.
 func hasLargeUnit(s *topology.State, loads map[int]topology.GroupLoad) bool {
 	var units, all int64
+	counted := map[int]bool{}
 	for _, rule := range s.Rules {
-		units += loads[s.Slots[rule.Slot].Group].Slots[rule.Slot].Bytes
+		if rule.Kind == topology.RulePin && !counted[rule.Slot] {
+			units, counted[rule.Slot] = units+loads[s.Slots[rule.Slot].Group].Slots[rule.Slot].Bytes, true
+		}
 	}
 	for _, load := range loads {
 		all += load.Bytes

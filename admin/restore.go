@@ -72,6 +72,9 @@ func isTLSSetting(name string) bool { return strings.HasPrefix(name, "backend-tl
 // done returns the command that completes the restore, without its groups.
 func (p RestorePlan) done(s *topology.State, task uint64) topology.RestoreDone {
 	done := topology.RestoreDone{Task: task, Rules: p.Rules, Slots: p.Slots}
+	if s.Format >= topology.RuleKindsFormat {
+		p.Settings = topology.Settings(p.Settings).WithFormerDefaults()
+	}
 	for _, name := range sortedKeys(p.Settings) {
 		if !isTLSSetting(name) && name != "backend-user" && name != "backend-password" { // managed servers have their own password
 			done.Settings = append(done.Settings, topology.SettingSet{Name: name, Value: p.Settings[name]})

@@ -76,8 +76,11 @@ func (s Settings) Reply() any {
 
 // configGet lists the settings whose names match a glob pattern.
 func (o *Ops) configGet(_ context.Context, _ Caller, r configGet) (Settings, error) {
-	settings := o.cfg.Store.State().Settings
-	return matchSettings(r.Pattern, topology.Definitions(), func(d topology.Setting) string { return settings.Text(d.Name) })
+	s, definitions := o.cfg.Store.State(), slices.Clone(topology.Definitions())
+	for i, d := range definitions {
+		definitions[i].Default = d.DefaultIn(s.Format)
+	}
+	return matchSettings(r.Pattern, definitions, func(d topology.Setting) string { return s.Setting(d.Name) })
 }
 
 func matchSettings(pattern string, definitions []topology.Setting, valueOf func(topology.Setting) string) (Settings, error) {
@@ -181,7 +184,7 @@ func (o *Ops) configReset(ctx context.Context, who Caller, r configReset) (Notes
 	var defaults Assignments
 	for _, name := range r.Names {
 		d, _ := topology.FindSetting(strings.ToLower(name)) // configSet rejects unknown names
-		defaults = append(defaults, topology.SettingSet{Name: strings.ToLower(name), Value: d.Default})
+		defaults = append(defaults, topology.SettingSet{Name: strings.ToLower(name), Value: d.DefaultIn(o.cfg.Store.State().Format)})
 	}
 	return o.configSet(ctx, who, configSet{Settings: defaults})
 }

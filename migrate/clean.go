@@ -53,10 +53,12 @@ func (r *run) cleanUp(ctx context.Context, t task) error {
 	// Delete the reserved keys last, because legacy (format 4) migrations need them to locate client keys.
 	slots := slotsOf(t.moves)
 	list := mover.Scan(matchOf(s, t))
-	if j.Rule != "" && other == t.to {
+	switch index := r.indexes.usedBy(t.epoch); {
+	case j.Rule != "" && other == t.to:
 		list = claimed(t.claimsKey())
-	}
-	if index := r.indexes.usedBy(t.epoch); index != nil && conns[t.from] != nil && s.Groups[other].Promoted < t.epoch {
+	case j.Rule != "":
+		list = r.ruleKeysIn(s, t.job, t.from, matchOf(s, t), t.to)
+	case index != nil && conns[t.from] != nil && s.Groups[other].Promoted < t.epoch:
 		list = index.Copies(&slots)
 	}
 	dropped, err := r.dropCopies(ctx, t, other, func() (int64, error) { return mover.Drop(ctx, conns[other], list) })

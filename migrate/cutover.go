@@ -19,6 +19,8 @@ const (
 	// firstAllowance is the number of bytes that the first cutover attempt may copy beyond its budget. The allowance doubles with
 	// each attempt.
 	firstAllowance = 1 << 20
+	// otherCutover is how long a batch waits if the job of another rule has paused its slots.
+	otherCutover = 10 * time.Millisecond
 )
 
 // cutOver switches the slots to the target, pausing their requests meanwhile. After a timeout, requests resume on the source and
@@ -42,6 +44,10 @@ func (b *batch) cutOver(ctx context.Context) error {
 		began := time.Now()
 		held, err := b.c.propose(ctx, topology.SlotsCut{Job: b.job, Epoch: b.epoch})
 		if err != nil && b.c.store.State().Jobs[b.job].State == topology.JobPaused {
+			continue
+		}
+		if errors.Is(err, &topology.Error{Code: topology.CodeBusy}) && catchup.Sleep(ctx, otherCutover) == nil {
+			try--
 			continue
 		}
 		if err != nil {

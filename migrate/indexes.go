@@ -24,10 +24,15 @@ type indexKey struct {
 	rules    string // determine the slots of the keys
 }
 
-// rulesOf returns a comparable form of the co-location rules.
-func rulesOf(s *topology.State) string {
-	text, _ := json.Marshal(s.Rules) // cannot fail
-	return string(text)
+// keyOfIndex identifies a job's index of a group in the given state. A rule job does not depend on the other rules that may change
+// meanwhile.
+func keyOfIndex(s *topology.State, job uint64, group int) indexKey {
+	key := indexKey{job: job, group: group, promoted: s.Groups[group].Promoted}
+	if s.Jobs[job].Rule == "" {
+		text, _ := json.Marshal(s.Rules) // cannot fail
+		key.rules = string(text)
+	}
+	return key
 }
 
 type sourceIndex struct {
@@ -35,22 +40,27 @@ type sourceIndex struct {
 	batches map[uint64]bool // epochs of the batches that have used it
 }
 
-// index returns the index for a batch, and replaces one that has failed.
-func (b *batch) index(ctx context.Context, s *topology.State) (*keyindex.Index, error) {
-	key := indexKey{b.job, b.from, s.Groups[b.from].Promoted, rulesOf(s)}
-	x, err := b.indexes.use(key, b.epoch, nil)
+// index returns a job's index of a group, and replaces one that has failed. epoch is that of the batch that uses it, or 0.
+func (r *run) index(ctx context.Context, s *topology.State, job uint64, group int, epoch uint64) (*keyindex.Index, error) {
+	key, j := keyOfIndex(s, job, group), s.Jobs[job]
+	x, err := r.indexes.use(key, epoch, nil)
 	if x != nil {
 		return x, nil
 	}
 	if err != nil {
-		b.c.log.Warn("scanning the source again because its key index was discarded", "job", b.job, "group", b.from, "error", err)
+		r.c.log.Warn("scanning the source again because its key index was discarded", "job", job, "group", group, "error", err)
 	}
-	moves := slices.DeleteFunc(slices.Clone(s.Jobs[b.job].Moves), func(m topology.SlotMove) bool { return m.From != b.from })
-	fresh, err := keyindex.Open(ctx, keyindex.Config{Source: b.c.options(s, b.from, s.Groups[b.from].Master, toolName), Slots: slotsOf(moves), Placement: s.Placement(), Dir: b.c.cfg.Dir})
+	cfg := keyindex.Config{Source: r.c.options(s, group, s.Groups[group].Master, toolName), Dir: r.c.cfg.Dir}
+	if rule, _ := s.Rule(j.Rule); j.Rule != "" {
+		cfg.Slots, cfg.Classify, cfg.DB = slotsOf([]topology.SlotMove{{End: topology.SlotCount - 1}}), byTarget(s, j), rule.DB
+	} else {
+		cfg.Slots, cfg.Placement = slotsOf(slices.DeleteFunc(slices.Clone(j.Moves), func(m topology.SlotMove) bool { return m.From != group })), s.Placement()
+	}
+	fresh, err := keyindex.Open(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}
-	if x, _ = b.indexes.use(key, b.epoch, fresh); x != fresh { // a concurrent batch installed its index first
+	if x, _ = r.indexes.use(key, epoch, fresh); x != fresh { // a concurrent batch installed its index first
 		fresh.Close()
 	}
 	return x, nil
@@ -97,7 +107,8 @@ func (all *indexes) prune(s *topology.State) {
 		for _, b := range j.Batches {
 			moves = append(moves, b.Ranges...)
 		}
-		if s.Groups[key.group].Promoted == key.promoted && key.rules == rulesOf(s) && slices.ContainsFunc(moves, func(m topology.SlotMove) bool { return m.From == key.group }) {
+		needed := slices.ContainsFunc(moves, func(m topology.SlotMove) bool { return m.From == key.group || j.Rule != "" && m.To == key.group })
+		if needed && key == keyOfIndex(s, key.job, key.group) {
 			return false
 		}
 		x.Close()

@@ -177,9 +177,10 @@ func (b *batch) open(ctx context.Context, s *topology.State, name string, unfoll
 	cfg.MayEvict = func(policy string) bool { return mayEvict(b.c.store.State(), policy) }
 	cfg.Events = func() bool { return eventsEnabled(b.c.store.State()) }
 	if b.claims != nil {
-		cfg.Claim, cfg.Flushed = b.claims.Claim, b.claims.Flushed
+		cfg.Claim, cfg.Flushed, cfg.SmallFits = b.claims.Claim, b.claims.Flushed, true
+		cfg.List = b.ruleKeysIn(s, b.job, b.from, cfg.Match, b.to)
 	} else if !unfollowed {
-		index, err := b.index(ctx, s)
+		index, err := b.index(ctx, s, b.job, b.from, b.epoch)
 		if err != nil {
 			return err
 		}

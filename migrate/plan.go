@@ -70,24 +70,16 @@ var minFormat = topology.Command{Body: topology.SlotsCopy{}}.Needs()
 // plan returns all tasks that should run, including those that are already running. It is a pure function.
 func plan(s *topology.State, o observation) []task {
 	var tasks []task
-	pairs := map[int]map[[2]int]bool{} // the source and target pairs that each group is part of
-	join := func(from, to int) {
-		for _, id := range []int{from, to} {
-			if pairs[id] == nil {
-				pairs[id] = map[[2]int]bool{}
-			}
-			pairs[id][[2]int{from, to}] = true
-		}
-	}
+	busy := occupancy{s, map[[2]uint64]map[[2]int]bool{}}
 	for key := range o.active {
-		join(key.from, key.to)
+		busy.add(key)
 	}
 	var moves []task
 	_, ruleJob := s.RuleJob()
 	for _, j := range slices.SortedFunc(maps.Values(s.Jobs), func(a, b topology.Job) int { return cmp.Compare(a.ID, b.ID) }) {
 		for _, b := range j.Batches {
 			from, to := b.Pair()
-			join(from, to)
+			busy.add(taskKey{job: j.ID, from: from, to: to})
 			if key, ok := batchStep(s, j, b, o); ok {
 				tasks = append(tasks, task{taskKey: key, moves: b.Ranges})
 			}
@@ -95,10 +87,10 @@ func plan(s *topology.State, o observation) []task {
 		if j.State != topology.JobRunning || s.Format < minFormat || j.Rule == "" && (ruleJob || o.yielding) {
 			continue
 		}
-		for _, m := range s.Pending(j) {
-			key := taskKey{step: stepMove, job: j.ID, from: m.From, to: m.To}
-			if !promoting(s, m.From, m.To) && !slices.ContainsFunc(moves, func(t task) bool { return t.taskKey == key }) {
-				moves = append(moves, task{key, firstSlots(s.Pending(j), m, batchSlots(s, o, key))})
+		pending, listed := s.Pending(j), map[taskKey]bool{}
+		for _, m := range pending {
+			if key := (taskKey{step: stepMove, job: j.ID, from: m.From, to: m.To}); !promoting(s, m.From, m.To) && !listed[key] {
+				moves, listed[key] = append(moves, task{key, firstSlots(pending, m, batchSlots(s, o, key))}), true
 			}
 		}
 	}
@@ -106,15 +98,51 @@ func plan(s *topology.State, o observation) []task {
 	slices.SortStableFunc(moves, func(a, b task) int { return cmp.Compare(o.failed[a.taskKey], o.failed[b.taskKey]) })
 	limit := s.Settings.Int("migrate-parallel")
 	if ruleJob {
-		limit = 1 // rule jobs run one batch at a time (SAFETY C1)
+		limit = 1 // SAFETY C1
 	}
 	for _, t := range moves {
-		if !pairs[t.from][[2]int{t.from, t.to}] && len(pairs[t.from]) < limit && len(pairs[t.to]) < limit {
-			join(t.from, t.to)
+		if busy.admits(t.taskKey, limit) {
+			busy.add(t.taskKey)
 			tasks = append(tasks, t)
 		}
 	}
 	return tasks
+}
+
+// occupancy records the pairs of source and target that each group is part of. Those of a rule job count only for that job, so that
+// a slow or blocked one holds up no other.
+type occupancy struct {
+	state *topology.State
+	// pairs is indexed by the ID of the rule job, or 0 for all migrations, and by the group.
+	pairs map[[2]uint64]map[[2]int]bool
+}
+
+func (o occupancy) scope(job uint64) uint64 {
+	if o.state.Jobs[job].Rule == "" {
+		return 0
+	}
+	return job
+}
+
+func (o occupancy) add(t taskKey) {
+	for _, group := range []int{t.from, t.to} {
+		at := [2]uint64{o.scope(t.job), uint64(group)}
+		if o.pairs[at] == nil {
+			o.pairs[at] = map[[2]int]bool{}
+		}
+		o.pairs[at][[2]int{t.from, t.to}] = true
+	}
+}
+
+// admits reports whether a task's pair is new, and both groups are part of fewer pairs than the limit.
+func (o occupancy) admits(t taskKey, limit int) bool {
+	for _, scope := range []uint64{0, o.scope(t.job)} {
+		from, to := o.pairs[[2]uint64{scope, uint64(t.from)}], o.pairs[[2]uint64{scope, uint64(t.to)}]
+		if from[[2]int{t.from, t.to}] || len(from) >= limit || len(to) >= limit {
+			return false
+		}
+	}
+	return true
 }
 
 // batchStep returns the next task of a batch in progress, and whether it should run now.

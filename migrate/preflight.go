@@ -100,10 +100,10 @@ func (c *Controller) Preflight(ctx context.Context, moves []topology.SlotMove) (
 	return c.preflight(ctx, c.store.State(), pairsOf(moves))
 }
 
-// PreflightRule is like Preflight, but checks the co-location rule job in s. The state s need not be committed.
+// PreflightRule is like Preflight, but checks the newest co-location rule job in s. The state s need not be committed.
 func (c *Controller) PreflightRule(ctx context.Context, s *topology.State) (Report, error) {
 	j, ok := s.RuleJob()
-	if !ok {
+	if newest := s.Jobs[s.Epoch]; !ok || newest.Rule != "" && newest.State.Finished() { // the change has had no keys to move
 		return nil, nil
 	}
 	return c.preflight(ctx, s, pairsOfJob(j, j.Moves))
@@ -122,11 +122,17 @@ func (c *Controller) preflight(ctx context.Context, s *topology.State, pairs []p
 		return report, err
 	}
 	sample := int64(sampleKeys)
-	if z.tight() {
+	switch {
+	case len(pairs) > 0 && pairs[0].job.Options.Consent: // clients are waiting, and each batch is checked again
+		sample /= 10
+	case z.tight():
 		sample = maxSurvey
 	}
 	report = append(report, z.check(ctx, sample)...)
 	if len(pairs) > 0 && pairs[0].job.Rule != "" { // a rule's keys may already be on the target
+		if pairs[0].job.Options.Consent { // no finding would stop the job
+			return report, nil
+		}
 		names, err := c.checkNames(ctx, s, pairs[0].job, pairs)
 		return append(report, names), err
 	}

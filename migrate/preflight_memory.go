@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"codis/migrate/keyspace"
+	"codis/migrate/mover"
 	"codis/migrate/pipeline"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
@@ -103,16 +104,30 @@ func (z sizing) tight() bool {
 // check compares the size of the migrating keys with their targets' free memory. It returns one Check per pair of groups, followed
 // by one per co-location rule whose slot migrates.
 func (z sizing) check(ctx context.Context, sample int64) Report {
-	estimate, perKey := z.estimate, int64(0)
 	if len(z.pairs) > 0 && z.pairs[0].job.Rule != "" {
-		estimate, perKey, sample = z.estimateRule, claimBytes, min(10*sample, maxSurvey) // the sample includes keys that do not match the rule
+		return z.checkRule(ctx, min(10*sample, maxSurvey)) // the sample includes keys that do not match the rule
 	}
-	report, arriving := estimate(ctx, sample), map[int]int64{}
+	report, arriving := z.estimate(ctx, sample), map[int]int64{}
 	for _, c := range report[:len(z.pairs)] {
-		arriving[c.To] += c.Bytes + c.Keys*perKey
+		arriving[c.To] += c.Bytes
 	}
 	for i, c := range report[:len(z.pairs)] {
 		report[i].Result, report[i].Text = z.verdict(z.servers[c.To], int64(headroom*float64(arriving[c.To])))
+	}
+	return report
+}
+
+// checkRule is check for a rule job. Under a rule for objects, keys leave a group between the batches that arrive.
+func (z sizing) checkRule(ctx context.Context, sample int64) Report {
+	report, net := z.estimateRule(ctx, sample), map[int]int64{}
+	for _, c := range report {
+		net[c.From], net[c.To] = net[c.From]-c.Bytes, net[c.To]+c.Bytes
+	}
+	for i, c := range report {
+		target, needed := z.servers[c.To], int64(headroom*float64(max(net[c.To], c.Bytes)+c.Keys*claimBytes))
+		if report[i].Result, report[i].Text = z.verdict(target, needed); needed == 0 || mover.IsSmall(needed, target.info) {
+			report[i].Result, report[i].Text = ResultOK, fmt.Sprintf("about %s needed", bytesize.Format(needed))
+		}
 	}
 	return report
 }
@@ -140,7 +155,7 @@ func (z sizing) estimate(ctx context.Context, sample int64) (report Report) {
 	for _, p := range z.pairs {
 		slots := slotsOf(p.moves)
 		for _, rule := range z.state.Rules {
-			if load := loads[rule.Slot]; slots[rule.Slot] {
+			if load := loads[rule.Slot]; rule.Kind == topology.RulePin && slots[rule.Slot] {
 				report = append(report, Check{From: p.from, To: p.to, Name: "rule", Result: ResultOK,
 					Text: fmt.Sprintf("rule %s migrates as a unit with slot %d, which has about %d keys, %s", rule.Name, rule.Slot, load.Keys, bytesize.Format(load.Bytes))})
 			}

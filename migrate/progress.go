@@ -226,7 +226,7 @@ func (r *run) keysLeft(s *topology.State, j topology.Job) float64 {
 	defer r.mu.Unlock()
 	perSlot := func(group int) float64 {
 		if j.Rule != "" {
-			return r.ruleKeysPerSlot
+			return r.ruleKeysPerSlot[j.ID]
 		}
 		return r.perSlot[group]
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"codis/migrate/keyspace"
@@ -44,27 +45,43 @@ func (r *run) prepareRule(ctx context.Context, s *topology.State, t *task) error
 		return err
 	}
 	r.mu.Lock()
-	r.ruleKeysPerSlot = float64(report[0].Keys) / float64(countOf(t.moves))
+	r.ruleKeysPerSlot[t.job] = float64(report[0].Keys) / float64(countOf(t.moves))
 	r.mu.Unlock()
+	r.indexRule(ctx, s, j)
 	_, err = r.c.barrier(ctx, s) // keeps repairs from deleting the copies; see clearTarget
 	return err
 }
 
-// estimateRule is sizing.estimate for a rule job.
+// estimateRule is sizing.estimate for a rule job. It samples each source once.
 func (z sizing) estimateRule(ctx context.Context, sample int64) (report Report) {
-	for _, p := range z.pairs {
-		source := z.servers[p.from]
-		survey := keyspace.Matching(redis.TargetFor(z.state, p.from, source.addr), z.state.RuleKeys(p.job, p.from, p.to))
-		survey.MaxKeys = sample
-		if deadline, ok := ctx.Deadline(); ok { // leave time for the other checks
-			survey.Until = time.Now().Add(time.Until(deadline) / time.Duration(2*len(z.pairs)))
+	j := z.pairs[0].job
+	rule, _ := z.state.Rule(j.Rule)
+	classify, firsts := byTarget(z.state, j), firstSlotsByGroup(z.state)
+	report = make(Report, len(z.pairs))
+	var sources sync.WaitGroup
+	for group, source := range z.servers {
+		if !slices.ContainsFunc(z.pairs, func(p pairMoves) bool { return p.from == group }) {
+			continue
 		}
-		load, err := keyspace.Measure(ctx, survey)
-		if err != nil { // without MEMORY USAGE, assume that everything moves
-			load.Keys, load.Bytes = keyCount(source.info), dataset(source.info)
-		}
-		report = append(report, Check{From: p.from, To: p.to, Name: CheckMemory, Keys: load.Keys, Bytes: load.Bytes})
+		sources.Go(func() {
+			survey := keyspace.ForRule(redis.TargetFor(z.state, group, source.addr), rule, classify)
+			survey.MaxKeys = sample
+			if deadline, ok := ctx.Deadline(); ok { // leave time for the other checks
+				survey.Until = deadline.Add(-time.Until(deadline) / 2)
+			}
+			load, err := keyspace.Measure(ctx, survey)
+			for i, p := range z.pairs {
+				size := load.Slots[firsts[p.to]]
+				if err != nil && rule.Kind != topology.RuleExact { // without MEMORY USAGE, assume that everything moves
+					size = topology.SlotLoad{Keys: keyCount(source.info), Bytes: dataset(source.info)}
+				}
+				if p.from == group {
+					report[i] = Check{From: p.from, To: p.to, Name: CheckMemory, Keys: size.Keys, Bytes: size.Bytes}
+				}
+			}
+		})
 	}
+	sources.Wait()
 	return report
 }
 
@@ -113,7 +130,7 @@ func (c *Controller) findOrphans(ctx context.Context, k staleKeys, groups []int)
 		defer conns[group].Close()
 	}
 	for _, group := range groups {
-		if err := k.orphans(group)(ctx, conns[group], func(db pipeline.Database, names [][]byte) error {
+		if err := mover.Scan(k.orphans(group))(ctx, conns[group], func(db pipeline.Database, names [][]byte) error {
 			stale, stranded, err := k.split(ctx, conns[group], group, db, names)
 			if err != nil {
 				return err

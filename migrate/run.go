@@ -30,14 +30,14 @@ type run struct {
 	fails     int                   // number of failures so far
 	clean     map[foreignKey]uint64 // targets verified to have no stray keys, with their promotion epoch at the time
 
-	// ruleKeysPerSlot replaces perSlot for a rule job, which moves only the matching keys.
-	ruleKeysPerSlot float64
+	// ruleKeysPerSlot replaces perSlot for the rule jobs, which move only the matching keys.
+	ruleKeysPerSlot map[uint64]float64
 }
 
 func newRun(c *Controller) *run {
 	return &run{
 		c: c, tasks: tasks.New[taskKey](tasks.Config{Tick: time.Second, Backoff: c.cfg.Backoff, MaxBackoff: c.cfg.MaxBackoff}),
-		indexes: indexes{open: map[indexKey]*sourceIndex{}}, slotBytes: map[int]float64{},
+		indexes: indexes{open: map[indexKey]*sourceIndex{}}, slotBytes: map[int]float64{}, ruleKeysPerSlot: map[uint64]float64{},
 		names: map[string]bool{}, copied: map[uint64]int{}, perSlot: map[int]float64{}, maxSlots: map[[2]int]int{}, failed: map[taskKey]int{}, reached: map[taskKey]int{}, clean: map[foreignKey]uint64{},
 	}
 }
@@ -71,6 +71,7 @@ func (r *run) forget(s *topology.State) {
 		return !ok || j.State.Finished()
 	}
 	maps.DeleteFunc(r.clean, func(key foreignKey, _ uint64) bool { return over(key.job) })
+	maps.DeleteFunc(r.ruleKeysPerSlot, func(job uint64, _ float64) bool { return over(job) })
 	maps.DeleteFunc(r.copied, func(epoch uint64, _ int) bool {
 		for _, j := range s.Jobs {
 			if _, present := j.Batch(epoch); present {

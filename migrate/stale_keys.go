@@ -3,7 +3,6 @@ package migrate
 import (
 	"context"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -37,22 +36,11 @@ func newStaleKeys(s *topology.State, j topology.Job) staleKeys {
 	case j.Kind == topology.JobDistribute: // the rule has already gathered the keys of scripts
 		k.suspect = mover.All
 	case len(s.Stamps.Groups) > 0: // a master has restarted or been replaced
-		before := placementBefore(s, rule.Name)
+		before := s.PlacementWithout(rule)
 		k.suspect = func(db int, key []byte) bool { return s.Stamps.Slots[before.Slot(db, key)] != 0 } // the key may have migrated
 		k.scripted = rule.Auto != nil && rule.Auto.Undeclared || slices.ContainsFunc(s.Affinities, func(a topology.Affinity) bool { return strandsKeys(a, rule) })
 	}
 	return k
-}
-
-// placementBefore returns the placement in which a new rule is not yet in effect for any group.
-func placementBefore(s *topology.State, name string) *topology.Placement {
-	before := topology.State{Slots: s.Slots, Rules: slices.Clone(s.Rules)}
-	for i, r := range before.Rules {
-		if r.Name == name {
-			before.Rules[i].Except = slices.Collect(maps.Keys(s.Groups))
-		}
-	}
-	return before.Placement()
 }
 
 // strandsKeys reports whether a records a script with undeclared keys, some of which may match r.
@@ -63,11 +51,11 @@ func strandsKeys(a topology.Affinity, r topology.Rule) bool {
 	})
 }
 
-// orphans lists the rule's keys that a group stores but does not serve.
-func (k staleKeys) orphans(group int) mover.Lister {
-	return mover.Scan(func(db int, key []byte) bool {
+// orphans selects the rule's keys that a group does not serve.
+func (k staleKeys) orphans(group int) mover.Match {
+	return func(db int, key []byte) bool {
 		return k.unit(db, key) && k.state.Slots[k.placement.Slot(db, key)].Group != group
-	})
+	}
 }
 
 // split divides orphans in the selected database of a group's master into those that may be outdated and the others.
@@ -150,7 +138,7 @@ func (b *batch) quarantineIn(ctx context.Context, k staleKeys, group int, name s
 	}
 	count := 0
 	defer func() { b.noteQuarantined(ctx, group, count, "may be outdated copies of migrated keys") }()
-	return k.orphans(group)(ctx, c, func(db pipeline.Database, names [][]byte) error {
+	return b.ruleKeysIn(k.state, b.job, group, k.orphans(group))(ctx, c, func(db pipeline.Database, names [][]byte) error {
 		stale, _, err := k.split(ctx, c, group, db, names)
 		if err != nil {
 			return err

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"codis/raftstore/topology"
@@ -13,22 +12,18 @@ import (
 )
 
 // With colocate auto, a request whose keys are in several slots waits while the leader adds a rule, and is then dispatched again
-// (COMMANDS K1 to K3). The leader runs one job at a time, so a loop has one call in flight, and all such requests wait for it.
+// (COMMANDS K1 to K3). A loop has one call in flight for each kind of request, and all requests of that kind wait for it.
 
 const (
 	// refusalLifetime is how long a loop repeats a refusal instead of asking the leader again.
 	refusalLifetime = int64(time.Second)
 	maxRefusals     = 256
-	maxOthers       = 2
-	// slowDeadlines is the age of a call, in multiples of hold-deadline, at which requests fail without waiting for it. They would
-	// otherwise keep stalling the other requests on their connections.
-	slowDeadlines = 5
-	// maxDetections bounds the scripts that await a call after they have run.
-	maxDetections = 16
+	// maxRuleCalls bounds a loop's calls in flight. Further requests wait for any of them.
+	maxRuleCalls = 32
 )
 
-var errRulePending = errors.New("TRYAGAIN these keys need a co-location rule, which was not in effect within hold-deadline; " +
-	"nothing was run, and the leader continues to add it, see CODIS.JOBS")
+var errRulePending = errors.New("TRYAGAIN these keys need a co-location rule, which the cluster cannot add at the moment; " +
+	"nothing was run, see CODIS.JOBS and CODIS.INFO")
 
 // crossSlot is the refusal of a request that a rule could fix. It is valid as long as the request's arguments are.
 type crossSlot struct {
@@ -39,20 +34,16 @@ type crossSlot struct {
 // colocator gets the rules that a loop's requests need.
 type colocator struct {
 	l *loop
-	// call is nil unless the leader is working on a demand. detected lists the scripts whose demands come next.
-	call     *ruleCall
-	detected []*ruleCall
-	refusals map[string]ruleRefusal // by demandKind
-	// others holds, by demandKind, some different keys of the requests that have met a call in flight. They count as repetitions.
-	others map[string][]string
+	// calls holds the demands that the leader is working on, by demandKind.
+	calls map[string]*ruleCall
+	// refusals is indexed by demandID, or for errRulePending by demandKind.
+	refusals map[string]ruleRefusal
 }
 
-// ruleCall is a demand, and the sessions that wait for its outcome.
+// ruleCall is a demand in flight.
 type ruleCall struct {
-	demand affinity.Demand
-	// script is the use of a script with undeclared keys. It is empty for other demands.
-	script  affinity.Use
-	began   int64
+	// script is the name of the script whose undeclared keys need the rule, or empty.
+	script  string
 	waiting map[*session]func()
 }
 
@@ -62,9 +53,17 @@ type ruleRefusal struct {
 	layout *topology.Placement
 }
 
-// demandKind identifies the demands that get the same reply from the leader.
+// demandKind identifies the demands that one rule may serve.
 func demandKind(d affinity.Demand) string {
-	return fmt.Sprint(d.Family, d.Open, d.Script, d.Reach == nil, d.Reach)
+	return fmt.Sprint(d.Family, d.Open, d.Script, d.ReadOnly, d.Reach == nil, d.Reach)
+}
+
+// demandID identifies the demands that get the same reply from the leader.
+func demandID(d affinity.Demand) string {
+	if d.Open && d.Names == nil && len(d.Objects) == 0 {
+		return demandKind(d)
+	}
+	return fmt.Sprint(demandKind(d), d.Keys)
 }
 
 // failOrWait handles an error from the locator. It returns the result of dispatch.
@@ -78,87 +77,103 @@ func (s *session) failOrWait(cmd *command.Command, err error) (taken bool) {
 // resolve returns the error for the client, or nil if it has paused the session until the request's rule is in effect.
 func (c *colocator) resolve(s *session, cmd *command.Command, err error) error {
 	spans, ok := errors.AsType[*crossSlot](err)
-	if !ok {
+	switch {
+	case !ok:
 		return err
+	case !c.l.r.automatic():
+		return c.l.locator.refuse(spans.use, spans.error)
 	}
 	d := affinity.NewDemand(spans.use, s.origin(cmd))
-	d.Script = cmd.RunsScript()
-	if reason := c.request(&ruleCall{demand: d}); reason != nil {
-		return fmt.Errorf("%w; no automatic rule, because %v", c.l.locator.refuse(spans.use, spans.error), reason)
+	d.Script = cmd.RunsScript() || s.txn.hasScript()
+	call, reason := c.request(d, spans.use)
+	switch {
+	case reason == nil:
+		return c.wait(s, call)
+	case errors.Is(reason, errRulePending):
+		return reason
 	}
-	return c.wait(s)
+	return c.explain(spans.error, spans.use, d, reason)
+}
+
+// explain records a use that gets no automatic rule, and extends its refusal with the reason and the remedy.
+func (c *colocator) explain(refusal error, use affinity.Use, d affinity.Demand, reason error) error {
+	c.l.r.affinities.ObserveRefused(use, d, c.l.table.Placement)
+	return fmt.Errorf("%w; no automatic rule, because %v", c.l.locator.advise(use, refusal), reason)
 }
 
 // origin describes a request of this session.
 func (s *session) origin(cmd *command.Command) affinity.Origin {
-	return affinity.Origin{Command: displayName(cmd.Name), Client: s.login.caller(s), Reach: s.login.account.KeyPrefixes()}
+	user := s.login.account
+	return affinity.Origin{Command: displayName(cmd.Name), Client: s.login.caller(s), Reach: user.KeyPrefixes(), ReadOnly: user.ReadsOnly()}
 }
 
 // automatic reports whether requests get their rules from the leader.
 func (r *Router) automatic() bool { return r.cfg.Colocate != nil && r.affinities.Automatic() }
 
-// request makes sure that a call is in flight, or returns the reason why the demand gets no rule.
-func (c *colocator) request(next *ruleCall) (reason error) {
-	l, kind := c.l, demandKind(next.demand)
-	if r := c.refusals[kind]; l.now < r.until && r.layout == l.table.Placement {
-		return r.reason
-	}
-	keys, others := fmt.Sprint(next.demand.Keys), c.others[kind]
-	if next.demand.Waiting = len(others); slices.Contains(others, keys) {
-		next.demand.Waiting--
-	}
-	if reason := l.r.affinities.Check(&next.demand, l.table.Epoch, l.table.Placement); reason != nil {
-		return reason
-	}
-	if c.call != nil {
-		if len(others) < maxOthers && len(c.others) < maxRefusals && !slices.Contains(others, keys) && !slices.Equal(next.demand.Keys, c.call.demand.Keys) {
-			c.others[kind] = append(others, keys)
+// request returns a call after which the demand should be repeated, or the reason why it gets no rule.
+func (c *colocator) request(d affinity.Demand, use affinity.Use) (_ *ruleCall, reason error) {
+	l, kind, id := c.l, demandKind(d), demandID(d)
+	for _, key := range []string{id, kind} {
+		if r := c.refusals[key]; l.now < r.until && r.layout == l.table.Placement {
+			return nil, r.reason
 		}
-		return nil
 	}
-	c.others = map[string][]string{}
-	c.call, next.began, next.waiting = next, l.now, map[*session]func(){}
+	if call := c.calls[kind]; call != nil {
+		return call, nil
+	}
+	if reason := l.r.affinities.Check(&d, l.table.Epoch, l.table.Placement); reason != nil {
+		return nil, c.refuse(id, reason)
+	}
+	for _, call := range c.calls {
+		if len(c.calls) >= maxRuleCalls {
+			return call, nil
+		}
+	}
+	call := &ruleCall{script: use.Script, waiting: map[*session]func(){}}
+	if c.calls == nil {
+		c.calls = map[string]*ruleCall{}
+	}
+	c.calls[kind] = call
 	l.r.spawn(func(ctx context.Context) {
-		err := l.r.cfg.Colocate(ctx, next.demand)
+		err := l.r.cfg.Colocate(ctx, d)
 		l.r.adoptNewest(ctx)
-		l.post(func() { c.finish(kind, err) })
+		l.post(func() {
+			switch delete(c.calls, kind); {
+			case errors.Is(err, context.DeadlineExceeded):
+				_ = c.refuse(kind, errRulePending)
+			case err != nil && call.script != "": // it has run, so no request may be waiting to report this
+				_ = c.explain(errCrossSlot, use, d, c.refuse(id, err))
+			case err != nil:
+				_ = c.refuse(id, err)
+			}
+			for _, resume := range call.waiting {
+				resume()
+			}
+		})
 	})
-	return nil
+	return call, nil
 }
 
-// finish resumes the requests that wait for the call.
-func (c *colocator) finish(kind string, err error) {
-	l, call := c.l, c.call
-	if c.call = nil; err != nil && !errors.Is(err, context.DeadlineExceeded) {
-		if c.refusals == nil || len(c.refusals) >= maxRefusals {
-			c.refusals = map[string]ruleRefusal{}
-		}
-		c.refusals[kind] = ruleRefusal{err, l.now + refusalLifetime, l.table.Placement}
-		if call.script.Keys != nil {
-			l.r.affinities.Observe(call.script)
-		}
+// refuse remembers the reason for a refusal, and returns it.
+func (c *colocator) refuse(key string, reason error) error {
+	if c.refusals == nil || len(c.refusals) >= maxRefusals {
+		c.refusals = map[string]ruleRefusal{}
 	}
-	detected := c.detected
-	c.detected = nil
-	for _, next := range detected {
-		c.detect(next.demand, next.script)
-	}
-	for _, resume := range call.waiting {
-		resume()
-	}
+	c.refusals[key] = ruleRefusal{reason, c.l.now + refusalLifetime, c.l.table.Placement}
+	return reason
 }
 
-// wait pauses a session until the call has finished, or returns errRulePending after hold-deadline.
-func (c *colocator) wait(s *session) error {
-	l, call := c.l, c.call
-	limit := int64(l.table.Limits.HoldDeadline)
-	left := s.waitingSince() + limit - l.now
-	if left <= 0 || l.now-call.began > slowDeadlines*limit || len(call.waiting) >= l.table.Limits.HoldRequests {
+// wait pauses a session until a call has finished, which can take as long as the rule's job makes progress. The request is also
+// dispatched again after each hold-deadline, because the node may have lost its lease.
+func (c *colocator) wait(s *session, call *ruleCall) error {
+	l, limit := c.l, c.l.table.Limits.HoldDeadline
+	gaveUp := s.ended && l.now-s.waitingSince() >= int64(limit) // the client may have repeated the request on another connection
+	if gaveUp || len(call.waiting) >= l.table.Limits.HoldRequests {
 		return errRulePending
 	}
 	s.txn.park(s)
 	resume := s.awaitStep("colocate")
-	timer := time.AfterFunc(time.Duration(left), func() {
+	timer := time.AfterFunc(limit, func() {
 		l.post(func() {
 			if resume := call.waiting[s]; resume != nil {
 				resume()
@@ -173,23 +188,16 @@ func (c *colocator) wait(s *session) error {
 	return nil
 }
 
-// detect asks for the rule of a script that uses undeclared keys. If that is refused, it records the script, as with
-// colocate suggest, and returns false.
-func (c *colocator) detect(d affinity.Demand, use affinity.Use) bool {
-	next := &ruleCall{demand: d, script: use}
-	switch reason := c.request(next); {
-	case errors.Is(reason, affinity.ErrPlaced) && use.Slot(c.l.table.Placement) != everySlot: // it has its rule by now
-	case reason != nil, len(c.detected) >= maxDetections:
-		c.l.r.affinities.Observe(use)
-		return false
-	case c.call != next && !c.pending(use.Script):
-		c.detected = append(c.detected, next)
+// callOf returns the call that a script is waiting for, or nil.
+func (c *colocator) callOf(r *affinity.Request) *ruleCall {
+	name := ""
+	for _, call := range c.calls {
+		if call.script != "" && name == "" {
+			name = r.Script().Name
+		}
+		if call.script != "" && call.script == name {
+			return call
+		}
 	}
-	return true
-}
-
-// pending reports whether a script is waiting for its rule.
-func (c *colocator) pending(script string) bool {
-	is := func(call *ruleCall) bool { return call.script.Script == script }
-	return c.call != nil && (is(c.call) || slices.ContainsFunc(c.detected, is))
+	return nil
 }

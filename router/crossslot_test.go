@@ -17,7 +17,7 @@ func suggested(t *testing.T, r *Router) string {
 
 func TestOneGroupSpansSlots(t *testing.T) {
 	t.Parallel()
-	r, _ := newCluster(t, 1, Config{})
+	r, _ := newCluster(t, 1, Config{}, "colocate", "suggest")
 	p := &pair{t, dialWire(t, r), dialAddr(t, resptest.StartRedis(t).Addr)}
 	for line := range strings.SplitSeq("RPUSH l:a 1 2;BLMOVE l:a l:b LEFT LEFT 0;MSETNX s:1 x s:2 y;SORT l:a GET s:*;"+
 		"WATCH w:a;WATCH w:b;SET w:b 1;MULTI;SET x:a 1;EXEC;WATCH w:a;MULTI;INCR x:a;MGET x:a x:b;EXEC", ";") {
@@ -59,10 +59,10 @@ func TestCutoverWaitsForCrossSlotRequests(t *testing.T) {
 
 func TestSplitCommandsInTransaction(t *testing.T) {
 	t.Parallel()
-	r, _ := newCluster(t, 2, Config{})
+	r, _ := newCluster(t, 2, Config{}, "transactions", "one-slot")
 	p := &pair{t, dialWire(t, r), dialAddr(t, resptest.StartRedis(t).Addr)}
 	p.same("MULTI")
-	p.routed.wantPart("run CODIS.CONFIG SET transactions split", "MGET a b c d")
+	p.routed.wantPart("run CODIS.CONFIG SET transactions batch", "MGET a b c d")
 	p.same("DISCARD")
 	changeState(r, func(s *topology.State) { *s = *withSettings(t, s, "transactions", "split") })
 	for line := range strings.SplitSeq("MULTI;MSET a 1 b 2 c 3 d 4 a 5;PING;MGET d x a b a;SELECT 1;MGET a d;SELECT 0;EXISTS a a d;EXEC;"+

@@ -202,11 +202,15 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 		return s.l.blocker.block(s, cmd, args)
 	}
 	var slot int
+	var anchor []byte
 	if key := args[cmd.Key]; cmd.Key != 0 && cmd.Family != command.FamilyGeneric && !fence.IsReserved(key) {
 		slot = l.table.Placement.Slot(s.db, key) // fast path; excludes the generic family, which has MOVE, DUMP and RESTORE
 	} else {
+		if len(l.keys) == 0 && cmd.RunsScript() {
+			anchor = l.scriptSampler.anchorOf(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args})
+		}
 		var err error
-		switch slot, err = l.locator.admit(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys}); {
+		switch slot, err = l.locator.admit(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys, Anchor: anchor}); {
 		case err != nil:
 			return s.failOrWait(cmd, err)
 		case !s.permitted(cmd):
@@ -224,7 +228,7 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 			return false
 		}
 		if cmd.RunsScript() {
-			if taken = l.scriptGuard.run(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys}, slot, srv, frame); !taken {
+			if taken = l.scriptGuard.run(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys, Anchor: anchor}, slot, srv, frame); !taken {
 				l.nextReplica-- // retry on the same server, which is being prepared
 			}
 			return taken

@@ -41,10 +41,15 @@ func (lc *locator) checksRuled(slot int) bool {
 	return true
 }
 
-// recordRuled records keys that share a slot only because of co-location rules, so that attempts to delete those rules are refused.
+// recordRuled records keys that share a slot only because of co-location rules, so that attempts to delete those rules are refused. A
+// batch keeps its kind, because a setting can make it independent of them. A rule for exact keys returns when it is needed.
 func (lc *locator) recordRuled(use affinity.Use) {
-	splits := use.Kind == topology.AffinityBatch && lc.l.table.Limits.SplitTransactions
-	if use.Kind = topology.AffinityRuled; !splits && use.Slot(nil) == everySlot {
+	if use.Kind != topology.AffinityBatch {
+		use.Kind = topology.AffinityRuled
+	} else if lc.l.table.Limits.SplitBatches {
+		return
+	}
+	if use.Slot(nil) == everySlot && !use.HasExactRule(lc.l.table.Placement) {
 		lc.l.r.affinities.Observe(use)
 	}
 }
@@ -84,6 +89,7 @@ func (lc *locator) admitRuled(r *affinity.Request, slot int) {
 	switch _, whole := lc.l.table.Placement.DatabaseSlot(r.DB); {
 	case whole && r.Cmd.RunsScript():
 		lc.recordRuled(affinity.Use{Keys: []affinity.Key{{DB: r.DB}}})
+	case r.Anchor != nil:
 	case (len(r.Keys) != 1 || r.Cmd.Flags.Has(command.FlagCheck)) && lc.checksRuled(slot):
 		lc.recordRuled(affinity.Use{Keys: r.AppendKeys(make([]affinity.Key, 0, 16))})
 	}
@@ -104,9 +110,13 @@ func (lc *locator) span(s *session, use affinity.Use, refusal error) error {
 
 // refuse records a cross-slot use of keys, and returns the refusal with a suggested fix.
 func (lc *locator) refuse(use affinity.Use, refusal error) error {
-	recorder := lc.l.r.affinities
-	recorder.Observe(use)
-	if advice := recorder.Advice(use); advice != "" {
+	lc.l.r.affinities.Observe(use)
+	return lc.advise(use, refusal)
+}
+
+// advise extends the refusal of a recorded use with a suggested fix.
+func (lc *locator) advise(use affinity.Use, refusal error) error {
+	if advice := lc.l.r.affinities.Advice(use); advice != "" {
 		return fmt.Errorf("%w, or run %s", refusal, advice)
 	}
 	return refusal

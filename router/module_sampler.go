@@ -43,7 +43,7 @@ func (sa *scriptSampler) sampleModule(s *session, b *backend, r *affinity.Reques
 				run.Access(&affinity.Request{DB: db, Cmd: exists, Args: [][]byte{nil, name}, Keys: []int{1}})
 			}
 			if i == len(names)-1 {
-				finish(run, true)
+				_ = finish(run, true)
 			}
 		})
 	}

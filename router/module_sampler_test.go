@@ -19,7 +19,7 @@ func TestModuleWithUndeclaredKeys(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	start := func() string { return resptest.StartRedis(t, "--loadmodule", module).Addr }
-	one, two := newRouter(t, Config{}, newState(t, start())), newRouter(t, Config{}, newState(t, start(), start()))
+	one, two := newRouter(t, Config{}, withSettings(t, newState(t, start()), "colocate", "suggest")), newRouter(t, Config{}, newState(t, start(), start()))
 	w, sharded := dialWire(t, one), dialWire(t, two)
 	resptest.WaitFor(t, "the module's commands", func() bool { return w.do("OTHER.MERGE", "k")+sharded.do("OTHER.MERGE", "k") == ":0\r\n:0\r\n" })
 	w.wantPart("OK", "MSET s:a 1 s:b 22 t:a 1 t:b 1 fine 1")

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"context"
 	"slices"
 	"strconv"
 
@@ -207,18 +208,37 @@ func (s *session) scanKey(cmd *command.Command, args [][]byte, slot int, srv *se
 // readKeyspace handles the commands of keyscan.Reader, such as KEYS. Their memory cannot be evicted, so they must leave a quarter
 // of the budget to other clients.
 func (s *session) readKeyspace(cmd *command.Command, args [][]byte) {
-	r, db := s.l.r, s.db
+	if work, err := s.prepareKeyspace(s.db, cmd, args); err != nil {
+		s.fail(cmd, err)
+	} else {
+		s.query(cmd, work)
+	}
+}
+
+// keyspaceReply is like readKeyspace, but returns the function that computes the reply.
+func (s *session) keyspaceReply(db int, cmd *command.Command, args [][]byte) func(context.Context) []byte {
+	work, refusal := s.prepareKeyspace(db, cmd, args)
+	return func(ctx context.Context) []byte {
+		if refusal != nil {
+			return resp.AppendError(nil, refusal.Error())
+		}
+		reply, err := work(ctx)
+		if err != nil {
+			return resp.AppendError(nil, "ERR "+displayName(cmd.Name)+": "+err.Error())
+		}
+		return reply
+	}
+}
+
+func (s *session) prepareKeyspace(db int, cmd *command.Command, args [][]byte) (func(context.Context) ([]byte, error), error) {
+	r := s.l.r
 	reader := keyscan.Reader{
 		Table: func() *routing.Table { return r.table.Load().ForDatabase(db) },
 		DB:    db, Dial: r.dialTool, Stable: scannable, NoOwner: s.l.noOwner,
 		Reserve: func(n int64) bool { return r.budget.reserve(n, r.MemoryBudget()/4*3) },
 		Release: func(n int64) { r.budget.used.Add(-n) },
 	}
-	if work, err := reader.Prepare(s.l.table, cmd, args); err != nil {
-		s.fail(cmd, err)
-	} else {
-		s.query(cmd, work)
-	}
+	return reader.Prepare(s.l.table, cmd, args)
 }
 
 // scannable reports whether each slot's keys are on one known master.

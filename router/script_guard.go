@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
-	"strings"
+	"slices"
 
 	"codis/raftstore/topology"
 	"codis/router/acl"
@@ -29,6 +29,16 @@ type scriptGuard struct {
 	failure []byte
 }
 
+// scriptPlan says how a script call is sent.
+type scriptPlan struct {
+	// login holds the commands that switch to the script's ACL user.
+	login [][]byte
+	// rewrite is non-nil if the command or its reply must be changed.
+	rewrite *rewrite
+	// sampled is set if rewrite is a sample, which is not taken again when a transaction has had to wait.
+	sampled bool
+}
+
 // run sends a script call.
 func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server, frame []byte) (taken bool) {
 	l, cmd := g.l, r.Cmd
@@ -37,15 +47,11 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 		s.failAt(cmd, srv, err)
 		return true
 	}
-	login, ready, taken := g.prepare(s, b, cmd, r)
-	if !ready {
+	var plan scriptPlan
+	if ready, taken := g.prepare(s, b, cmd, r, &plan); !ready {
 		return taken
 	}
-	sample, ready := l.scriptSampler.start(s, b, r)
-	if !ready {
-		return false
-	}
-	frame = sample.prepare(b, frame)
+	frame = plan.rewrite.prepare(b, frame)
 	if cmd.Flags.Has(command.FlagScript) {
 		l.scripts.ensureLoaded(b, r.Args[1])
 	}
@@ -54,19 +60,17 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 		l.enter(q, slot)
 	}
 	l.enterScript(q, r)
-	if login != nil {
-		b.request(login[0], func([]byte) {})
-		b.request(login[1], func([]byte) {}).matches = isAuthReply
+	if plan.login != nil {
+		b.request(plan.login[0], func([]byte) {})
+		b.request(plan.login[1], func([]byte) {}).matches = isAuthReply
 	}
 	b.send(q, frame)
-	if login != nil {
+	if plan.login != nil {
 		b.request(appendLogout(nil, b), func(reply []byte) { checkLogout(b, reply) }).matches = isAuthReply
 		b.sendInternal(pingFrame)
 	}
-	if l.table.Limits.ConfineScripts {
-		q.then = explainDenial
-	} else if sample != nil {
-		q.then = func(l *loop, q *request, reply []byte) { l.complete(q, sample.finish(reply)) }
+	if w := plan.rewrite; w != nil {
+		q.then = func(l *loop, q *request, reply []byte) { l.complete(q, w.finish(reply)) }
 	}
 	if s.tracking != nil {
 		l.tracker.track(s, q, srv, s.tracking.keysOf(cmd, r.Args, r.Keys))
@@ -74,72 +78,96 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 	return true
 }
 
-// prepare performs the steps that must precede a script call, and returns the commands that switch to the script's ACL user, if
-// any. cmd is the call or EXEC. If ready is false, the caller must stop and return taken as its result.
-func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *affinity.Request) (login [][]byte, ready, taken bool) {
-	l, limits := g.l, &g.l.table.Limits
+// prepare performs the steps that must precede a script call, and completes its plan. cmd is the call or EXEC. If ready is false, the
+// caller must stop and return taken as its result.
+func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *affinity.Request, plan *scriptPlan) (ready, taken bool) {
+	l, limits, sampler := g.l, &g.l.table.Limits, &g.l.scriptSampler
 	if r.Cmd.Flags.Has(command.FlagScript) && !l.scripts.find(s, b, r.Args[1]) {
-		return nil, false, false
+		return false, false
 	}
-	if ready, taken := l.scriptSampler.rehearse(s, b, cmd, r); !ready {
-		return nil, false, taken
+	if ready, taken := sampler.rehearse(s, b, cmd, r); !ready {
+		return false, taken
 	}
-	caller := cmp.Or(s.login.account, acl.Unrestricted)
-	if limits.Flush && limits.DumpRestore && !limits.ConfineScripts && caller.Free() {
-		return nil, true, false
+	role, checks := scriptRole{caller: cmp.Or(s.login.account, acl.Unrestricted), confined: limits.ConfineScripts}, l.checksScripts()
+	if checks {
+		if plan.rewrite, role.confined, ready = sampler.fence(s, b, r); !ready {
+			return false, false
+		}
 	}
-	user := b.users.byCaller[caller.Name]
+	user, ready, taken := g.userOf(s, b, cmd, role)
+	if !ready {
+		return false, taken
+	}
+	switch plan.login = g.login(s, r, role, user); {
+	case role.confined && checks:
+		plan.rewrite = sampler.explainConfined(s, b, r, user)
+	case role.confined:
+		plan.rewrite = &rewrite{finish: explainDenial}
+	case !checks && !plan.sampled:
+		plan.rewrite, ready = sampler.start(s, b, r)
+	}
+	plan.sampled = !checks && plan.rewrite != nil
+	return ready, false
+}
+
+// scriptRole determines the ACL user of a script call.
+type scriptRole struct {
+	caller *acl.User
+	// confined is set if each call gets its own key patterns.
+	confined bool
+}
+
+// userOf returns the server user for a role, or "" if it needs none. ready and taken are as for prepare.
+func (g *scriptGuard) userOf(s *session, b *backend, cmd *command.Command, role scriptRole) (name string, ready, taken bool) {
+	l, limits := g.l, &g.l.table.Limits
+	if limits.Flush && limits.DumpRestore && !role.confined && role.caller.Free() {
+		return "", true, false
+	}
+	user := b.users.byRole[role.key()]
 	known := user.until > 0 && user.generation == l.table.Generation
 	if !known || l.now >= user.until {
-		if step := fmt.Sprint("user ", b.srv.Addr, " ", l.table.Generation); !s.hasDone(step) {
-			g.refresh(b, caller, s.awaitStep(step))
-			return nil, false, false
+		if step := fmt.Sprint("user ", b.srv.Addr, " ", l.table.Generation, role.confined); !s.hasDone(step) {
+			g.refresh(b, role, s.awaitStep(step))
+			return "", false, false
 		}
 	}
 	switch {
-	case !known && g.failure == nil:
+	case known:
+		return user.name, true, false
+	case g.failure == nil:
 		s.failAt(cmd, b.srv, errBackendUnproven)
-		return nil, false, true
-	case !known:
+	default:
 		s.respond(cmd, g.failure)
-		return nil, false, true
-	case user.name == "":
-		return nil, true, false
 	}
-	set := []string{"ACL", "SETUSER", user.name, "on", g.hash}
-	if limits.ConfineScripts {
-		set = append(append(set, "resetkeys"), slotRules(caller, l.table.Placement, r)...)
-	}
-	return [][]byte{resp.AppendCommandStrings(nil, set...), resp.AppendCommandStrings(nil, "AUTH", user.name, g.password)}, true, false
+	return "", false, true
 }
 
-// slotRules returns the ACL key rules for script-keys deny. They allow the keys that the caller may access and that share a hash
-// tag or co-location rule with a declared key.
+// login returns the commands that switch to a call's server user, if it has one.
+func (g *scriptGuard) login(s *session, r *affinity.Request, role scriptRole, user string) [][]byte {
+	if user == "" {
+		return nil
+	}
+	set := []string{"ACL", "SETUSER", user, "on", g.hash}
+	if role.confined {
+		set = append(append(set, "resetkeys"), slotRules(role.caller, g.l.table.Placement, r)...)
+	}
+	if role.confined && g.l.table.Limits.CheckScripts {
+		set = append(set, g.l.scriptSampler.commandRules(s, r)...)
+	}
+	return [][]byte{resp.AppendCommandStrings(nil, set...), resp.AppendCommandStrings(nil, "AUTH", user, g.password)}
+}
+
+// slotRules returns the ACL key rules that confine a call. They allow the keys that the caller may access and that are in its scope.
 func slotRules(caller *acl.User, p *topology.Placement, r *affinity.Request) []string {
 	if _, whole := p.DatabaseSlot(r.DB); whole {
 		return caller.ServerKeyRules()
 	}
-	var names [][]byte
-	var globs []string
-	var last *topology.Rule
+	scope := r.AppendScope(nil, p, r.DB)
+	names, globs := keyGlobs(scope)
+	needsNames := !caller.MayTouchAll() || slices.ContainsFunc(scope, func(one topology.Selector) bool { return one.Excludes })
 	for _, at := range r.Keys {
-		key := r.Args[at]
-		if !caller.MayTouchAll() {
-			names = append(names, key)
-		}
-		if _, rule := p.Locate(r.DB, key); rule == nil || len(rule.Except) > 0 {
-			tag := topology.HashTag(key)
-			names, globs = append(names, tag), append(globs, "*{"+acl.EscapeGlob(string(tag))+"}*")
-		} else if rule != last {
-			last = rule
-			for _, prefix := range rule.Prefixes {
-				key, exact := strings.CutSuffix(prefix, topology.Exact)
-				glob := acl.EscapeGlob(key)
-				if !exact {
-					glob += "*"
-				}
-				globs = append(globs, glob, "*{"+glob+"}*")
-			}
+		if needsNames || !scope.Includes(r.Args[at]) {
+			names = append(names, r.Args[at])
 		}
 	}
 	return caller.KeyRulesWithin(names, globs)
@@ -161,10 +189,20 @@ func checkLogout(b *backend, reply []byte) {
 	}
 }
 
+// isKeyDenial reports whether a script has failed because the ACL denied it a key.
+func isKeyDenial(reply []byte) bool {
+	return reply[0] == '-' && (bytes.Contains(reply, []byte("at least one of the keys")) || bytes.Contains(reply, []byte("permissions to access")))
+}
+
+// isCommandDenial is like isKeyDenial for a command.
+func isCommandDenial(reply []byte) bool {
+	return reply[0] == '-' && (bytes.Contains(reply, []byte("can't run this command")) || bytes.Contains(reply, []byte("permissions to run")))
+}
+
 // explainDenial extends a server's key permission error with the name of the setting that caused it.
-func explainDenial(l *loop, q *request, reply []byte) {
-	if reply[0] == '-' && (bytes.Contains(reply, []byte("at least one of the keys")) || bytes.Contains(reply, []byte("permissions to access"))) {
-		reply = fmt.Appendf(nil, "%s (with script-keys deny, a script may access only the slot of its declared keys)\r\n", bytes.TrimSpace(reply))
+func explainDenial(reply []byte) []byte {
+	if isKeyDenial(reply) {
+		return fmt.Appendf(nil, "%s (with script-keys deny, a script may access only the slot of its declared keys)\r\n", bytes.TrimSpace(reply))
 	}
-	l.complete(q, reply)
+	return reply
 }

@@ -93,7 +93,7 @@ func TestScriptKeysDeny(t *testing.T) {
 func TestScriptKeysWarn(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
-	r, _ := newCluster(t, 2, Config{})
+	r, _ := newCluster(t, 2, Config{}, "script-keys", "warn", "colocate", "suggest")
 	w := dialWire(t, r)
 	w.wantPart("lib", "FUNCTION LOAD", relayLibrary)
 	w.wantScript(true, "1,{fine}a,get,{fine}b")

@@ -2,86 +2,224 @@ package router
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"hash/maphash"
 	"strings"
 	"time"
 
+	"codis/raftstore/topology"
 	"codis/router/affinity"
 	"codis/router/command"
 	"codis/router/internal/scripts"
 	"codis/router/resp"
 )
 
-// A script that uses undeclared keys gets no error, but reads and writes them on the wrong server. With colocate auto, a call that is
-// due for a sample is therefore first rehearsed without its writes, and waits for the rule that this reveals (COMMANDS K3).
+// A call that may use undeclared keys is first rehearsed without its writes, and waits for the rule that this reveals (COMMANDS K3). The
+// rehearsal of a script without declared keys also shows where it must run.
 
 const (
 	// suspectCalls is the number of calls that are rehearsed after a script has left its slot, since other arguments may need other rules.
 	suspectCalls = 1000
+	// maxRehearsals bounds the rehearsals of one call under one placement. Each can find another anchor.
+	maxRehearsals = 4
+	// slowCall is the duration of a rehearsal after which a script is no longer rehearsed.
+	slowCall = int64(250 * time.Millisecond)
 	// librariesLifetime is how long the code of functions is cached.
 	librariesLifetime = int64(time.Second)
 	// rehearsed stands for the variant of a probe that NewRehearsal returns.
 	rehearsed scripts.Compiled = "rehearsal"
 )
 
+// suspect is what a loop knows about a script whose keys are not all declared.
+type suspect struct {
+	// calls is the number of calls that are still to be rehearsed regardless of the schedule.
+	calls int
+	// strayed is set if the script has left its slot, and lists if it has run a command such as KEYS.
+	strayed, lists bool
+	// anchor is the first key that the last call without declared keys has used.
+	anchor []byte
+}
+
+// rehearsal is what is known about one call of the request that a session is dispatching.
+type rehearsal struct {
+	// placement is that of the last rehearsals, and count their number.
+	placement *topology.Placement
+	count     int
+	// done is set if the last rehearsal has run on the call's server.
+	done   bool
+	anchor []byte
+	// lists is set if the call has enumerated keys within its scope.
+	lists bool
+	// stray, if not nil, handles a call that has left its scope. It returns the client's error, if there will be no rule.
+	stray func() error
+	// failure, if not nil, is the reply to the call.
+	failure []byte
+}
+
+// callID identifies the calls with the same arguments.
+func callID(r *affinity.Request) uint64 {
+	id := uint64(r.DB)
+	for _, arg := range r.Args {
+		id = id*31 + maphash.Bytes(sampleSeed, arg)
+	}
+	return id
+}
+
+func (sa *scriptSampler) suspectOf(id uint64) *suspect {
+	if sa.suspects[id] == nil {
+		if sa.suspects == nil || len(sa.suspects) >= maxSampledScripts {
+			sa.suspects = map[uint64]*suspect{}
+		}
+		sa.suspects[id] = new(suspect)
+	}
+	return sa.suspects[id]
+}
+
+// routesByAnchor reports whether a script without declared keys runs where its first key is, at least once there are several groups.
+func (sa *scriptSampler) routesByAnchor() bool {
+	limits := &sa.l.table.Limits
+	return limits.CheckScripts || limits.SampleScripts && limits.AutoRules
+}
+
+// anchorOf returns the Anchor of a call without keys, or nil. A guess from an earlier call must not tie a transaction to other keys.
+func (sa *scriptSampler) anchorOf(s *session, r *affinity.Request) []byte {
+	if !sa.routesByAnchor() || sa.l.table.OneGroup && !sa.l.checksScripts() {
+		return nil
+	}
+	if len(s.rehearsals) > 0 {
+		if own := s.rehearsals[callID(r)]; own != nil && own.anchor != nil {
+			return own.anchor
+		}
+	}
+	if known := sa.suspects[scriptID(r)]; known != nil && (!s.txn.active() || !hasEvalRO(sa.l.table.Version)) {
+		return known.anchor
+	}
+	return nil
+}
+
+// newRun starts tracking a sampled or rehearsed call.
+func (sa *scriptSampler) newRun(r *affinity.Request) *affinity.ScriptRun {
+	run := affinity.NewScriptRun(sa.l.table.Placement, r)
+	if len(r.Keys) == 0 && sa.routesByAnchor() {
+		run.AdoptFirstKey()
+	}
+	return run
+}
+
+// needsRehearsal reports whether a call that is not known to stay in its slot should be rehearsed.
+func (sa *scriptSampler) needsRehearsal(r *affinity.Request, schedule *sampleSchedule) bool {
+	l := sa.l
+	isSample := l.now >= schedule.next && sa.affords(schedule)
+	if !l.checksScripts() && (l.table.OneGroup || !l.r.automatic()) { // no call would wait, but a function cannot be sampled otherwise
+		return isSample && isFunction(r)
+	}
+	known := sa.suspects[scriptID(r)]
+	switch {
+	case isSample, len(r.Keys) == 0:
+		return true
+	case known == nil:
+		return false
+	case known.calls > 0, known.lists && isFunction(r):
+		return true
+	}
+	_, rule := l.table.Placement.Locate(r.DB, r.Args[r.Keys[0]])
+	return known.strayed && rule == nil && l.checksScripts()
+}
+
 // rehearse returns ready once a script call may run. Otherwise the caller must stop and return taken as its result.
 func (sa *scriptSampler) rehearse(s *session, b *backend, cmd *command.Command, r *affinity.Request) (ready, taken bool) {
 	l := sa.l
-	if failure := s.rehearsalFailure; failure != nil {
-		s.rehearsalFailure = nil
-		s.respond(cmd, failure)
-		return false, true
-	}
-	if !l.table.Limits.SampleScripts || l.table.OneGroup || !l.r.automatic() {
+	if !l.table.Limits.SampleScripts {
 		return true, false
 	}
-	if l.colocator.call != nil && l.colocator.pending(r.Script().Name) {
-		err := l.colocator.wait(s)
-		if err != nil {
-			s.fail(cmd, err)
-		}
-		return false, err != nil
+	schedule := sa.scheduleOf(r, r.Args[1])
+	if sa.placesAll(r, schedule) {
+		return true, false
 	}
-	schedule, id := sa.scheduleOf(r, r.Args[1]), scriptID(r)
-	if sa.suspects[id] == 0 && (!sa.due(r, schedule) || !sa.affords(schedule)) || sa.placesAll(r, schedule) ||
-		schedule.slow || r.DB != b.key.db() || !hasEvalRO(l.table.Version) {
+	var own *rehearsal
+	if len(s.rehearsals) > 0 {
+		own = s.rehearsals[callID(r)]
+	}
+	if own != nil && own.failure != nil {
+		s.respond(cmd, own.failure)
+		return false, true
+	}
+	current := own != nil && own.placement == l.table.Placement
+	var err error
+	if current && own.stray != nil {
+		err = own.stray()
+	}
+	if call := l.colocator.callOf(r); err == nil && call != nil {
+		if err = l.colocator.wait(s, call); err == nil {
+			return false, false
+		}
+	}
+	if err != nil && (l.checksScripts() || errors.Is(err, errRulePending)) {
+		s.fail(cmd, err)
+		return false, true
+	}
+	finished := current && (own.done || own.count >= maxRehearsals)
+	if finished || own == nil && !sa.needsRehearsal(r, schedule) || schedule.slow || r.DB != b.key.db() || !hasEvalRO(l.table.Version) {
 		return true, false
 	}
 	text, ready := sa.sourceOf(s, b, r)
 	if text == nil || len(l.current)+len(s.txn.frames())+len(text)+probeMargin > s.probeLimit() {
 		return ready, false
 	}
-	step := fmt.Sprintf("rehearse %s %p", r.Script().Name, l.table.Placement)
-	if s.hasDone(step) {
-		return true, false
+	if !current {
+		if own = (&rehearsal{placement: l.table.Placement, anchor: r.Anchor}); s.rehearsals == nil {
+			s.rehearsals = map[uint64]*rehearsal{}
+		}
+		s.rehearsals[callID(r)] = own
 	}
-	if sa.suspects[id]--; sa.suspects[id] <= 0 {
-		delete(sa.suspects, id)
+	sa.sendRehearsal(s, b, r, sa.probeOf(probeKey{sha: scripts.SHA(text), compiled: rehearsed}, text), own)
+	return false, false
+}
+
+// sendRehearsal pauses the session while a call is rehearsed, and stores the result in own.
+func (sa *scriptSampler) sendRehearsal(s *session, b *backend, r *affinity.Request, probe *scripts.Probe, own *rehearsal) {
+	l, id, schedule := sa.l, scriptID(r), sa.scheduleOf(r, r.Args[1])
+	if known := sa.suspects[id]; known != nil && known.calls > 0 {
+		known.calls--
 	}
-	probe := sa.probeOf(probeKey{scripts.SHA(text), rehearsed}, text)
-	run, finish := affinity.NewScriptRun(l.table.Placement, r), sa.finisher(s, r)
-	resume, sent := s.awaitStep(step), l.now
-	_, frame := probe.Request(r.Args, run.RulePrefix())
-	b.request(frame, func(reply []byte) {
+	isSample := isFunction(r) || l.checksScripts() // otherwise the call itself is sampled
+	if isSample && l.now >= schedule.next && sa.affords(schedule) {
+		sa.pay(schedule)
+	}
+	run, finish, routes := sa.newRun(r), sa.finisher(s, r), !l.table.OneGroup || l.checksScripts()
+	resume, sent := s.awaitStep("rehearsal"), l.now
+	own.count++
+	b.request(probe.Request(r.Args, []byte(run.RulePrefix())), func(reply []byte) {
 		defer resume()
-		schedule.slow = l.now-sent >= slowCall
-		if reply, report := probe.Unwrap(reply, nil); report != nil {
-			run.AccessAll(l.r.commands.Catalog(), report.Commands)
-		} else if schedule.slow && resp.IsError(reply) { // it was killed or has timed out, and would block the server again
-			s.rehearsalFailure = bytes.Clone(reply)
+		own.done, schedule.slow = true, l.now-sent >= slowCall
+		reply, report := probe.Unwrap(reply, nil)
+		if report == nil {
+			if schedule.slow && resp.IsError(reply) { // it was killed or has timed out, and would block the server again
+				own.failure = bytes.Clone(reply)
+			}
+			return
+		}
+		if run.AccessAll(l.r.commands.Catalog(), report.Commands); run.Lists() {
+			own.lists, sa.suspectOf(id).lists = true, true
+		}
+		if anchor := run.Anchor(); routes && anchor != nil && !bytes.Equal(anchor, own.anchor) { // it may have read from the wrong server
+			own.done, own.anchor, sa.suspectOf(id).anchor = false, anchor, anchor
+			return
 		}
 		if _, strayed := run.Use(); strayed {
-			finish(run, true)
+			own.stray = func() error { return finish(run, true) }
+		} else if isSample {
+			_ = finish(run, !report.Partial && !scripts.RehearsalEnded(reply))
 		}
 	}).setup = true
-	return false, false
 }
 
 // sourceOf returns the script that a call runs, or nil if it is unknown. If ready is false, the session is paused.
 func (sa *scriptSampler) sourceOf(s *session, b *backend, r *affinity.Request) (text []byte, ready bool) {
 	const step = "FUNCTION LIST"
 	switch {
-	case r.Cmd.Flags&(command.FlagScript|command.FlagScriptText) != 0:
+	case !isFunction(r):
 		return sa.textOf(r), true
 	case s.hasDone(step) || sa.l.now < sa.librariesUntil && sa.libraries[string(r.Args[1])] != nil:
 		return sa.libraries.Script(string(r.Args[1])), true
@@ -99,24 +237,51 @@ func hasEvalRO(version string) bool {
 	return !strings.HasPrefix(version, "5.") && !strings.HasPrefix(version, "6.")
 }
 
-// finisher returns the function that records a sample of a session's script, or asks for a rule if the script has left its slot. It
-// must be called on the loop.
-func (sa *scriptSampler) finisher(s *session, r *affinity.Request) func(run *affinity.ScriptRun, complete bool) {
-	l, id, origin, user := sa.l, scriptID(r), s.origin(r.Cmd), s.login.account
-	return func(run *affinity.ScriptRun, complete bool) {
+// finisher returns the function that records a sample of a session's script, or asks for a rule if the script has left its slot. That
+// function must be called on the loop, and returns the error that explains why there will be no rule.
+func (sa *scriptSampler) finisher(s *session, r *affinity.Request) func(run *affinity.ScriptRun, complete bool) error {
+	return sa.finisherOf(s, r.Cmd, scriptID(r))
+}
+
+func (sa *scriptSampler) finisherOf(s *session, cmd *command.Command, id uint64) func(run *affinity.ScriptRun, complete bool) error {
+	l, origin, user := sa.l, s.origin(cmd), s.login.account
+	return func(run *affinity.ScriptRun, complete bool) error {
 		use, strayed := run.Use()
+		if anchor := run.Anchor(); anchor != nil {
+			sa.suspectOf(id).anchor = anchor
+		}
 		if !strayed {
 			l.r.affinities.Finish(run, complete)
-			return
-		}
-		switch {
-		case !l.r.automatic():
-			l.r.affinities.ObserveWithin(use, user)
-		case l.colocator.detect(affinity.NewDemand(use, origin), use):
-			sa.suspects[id] = suspectCalls
-		default:
-			delete(sa.suspects, id)
+			return nil
 		}
 		l.r.affinities.Ran(affinity.Script{Name: use.Script, DB: use.Keys[0].DB}, true)
+		known, refusal := sa.suspectOf(id), strayError(use)
+		known.strayed, known.calls = true, 0
+		if !l.r.automatic() {
+			l.r.affinities.ObserveWithin(use, user)
+			return l.locator.advise(use, refusal)
+		}
+		d := affinity.NewDemand(use, origin)
+		switch _, reason := l.colocator.request(d, use); {
+		case reason == nil, errors.Is(reason, affinity.ErrPlaced): // in the second case, it has got its rule meanwhile
+			known.calls = suspectCalls
+			return nil
+		case errors.Is(reason, errRulePending):
+			return reason
+		default:
+			return l.colocator.explain(refusal, use, d, reason)
+		}
 	}
+}
+
+// strayError returns the error for a script that has left its scope with the last of its keys.
+func strayError(use affinity.Use) error {
+	what := "the whole database"
+	switch key := use.Keys[len(use.Keys)-1]; {
+	case key.Prefix && len(key.Name) > 0:
+		what = fmt.Sprintf("the keys that start with %.64q", key.Name)
+	case key.Name != nil && !key.Prefix:
+		what = fmt.Sprintf("the undeclared key %.64q", key.Name)
+	}
+	return fmt.Errorf("CROSSSLOT the script uses %s outside its slot: use a common hash tag", what)
 }

@@ -14,8 +14,7 @@ import (
 	"codis/router/resp"
 )
 
-// A sampled script runs inside a scripts.Probe, and a sampled function under MONITOR (COMMANDS N5). Other calls are sent
-// unchanged.
+// A sampled script runs inside a scripts.Probe, and a sampled function is rehearsed (COMMANDS N5).
 const (
 	// A loop samples the first calls of each script, and then one per sampleInterval.
 	firstSamples   = 16
@@ -29,15 +28,12 @@ const (
 	// probeMargin is how many bytes a probe may exceed largeRequest by and still use a shared connection.
 	probeMargin = 32 << 10
 	// maxCachedProbeBytes bounds the size of a loop's cached probes.
-	maxCachedProbeBytes = 1 << 20
+	maxCachedProbeBytes = 8 << 20
 )
 
-var (
-	sampleSeed    = maphash.MakeSeed()
-	selectCommand = regexp.MustCompile(`(?i)["']select["']`)
-)
+var sampleSeed = maphash.MakeSeed()
 
-// scriptSampler detects scripts that access keys outside their slots (script-keys warn).
+// scriptSampler detects scripts that access keys outside their slots (script-keys warn and check).
 type scriptSampler struct {
 	l         *loop
 	schedules map[uint64]*sampleSchedule
@@ -47,8 +43,10 @@ type scriptSampler struct {
 	probes     map[probeKey]*scripts.Probe
 	probeBytes int
 	catalog    *command.Catalog
-	// suspects holds the number of calls that are still to be rehearsed regardless of the schedule, by scriptID.
-	suspects map[uint64]int
+	// suspects holds the scripts that have left their slot, or have no declared keys, by scriptID.
+	suspects map[uint64]*suspect
+	// scope is scratch space.
+	scope topology.Scope
 	// libraries is valid until librariesUntil.
 	libraries      scripts.Libraries
 	librariesUntil int64
@@ -57,43 +55,45 @@ type scriptSampler struct {
 type probeKey struct {
 	sha      string
 	compiled scripts.Compiled
+	fence    bool
 }
 
 type sampleSchedule struct {
 	taken int
 	next  int64
-	// confined is the result of scripts.IsConfined, once inspected is set.
-	confined, inspected bool
-	// selects is set if the script mentions SELECT, its only way to reach keys outside a database rule.
-	selects bool
-	// loops is set if the text has a loop.
-	loops bool
+	// sha is the script's digest once its text has been inspected, which sets the next three fields.
+	sha string
+	// confined is the result of scripts.IsConfined, escapes that of scripts.Escapes, and leaves that of scripts.LeavesDatabase.
+	confined, escapes, leaves bool
 	// compiled is the server's reply to Probe.CompileRequest.
 	compiled scripts.Compiled
-	// quickBytes is the size of the largest call of a function that was quick, or -1 after a slow one.
-	quickBytes int
 	// slow is set after a slow rehearsal.
 	slow bool
 }
 
 // start returns the rewrite that samples a script call, or nil if it is sent unchanged. If ready is false, the session is paused.
 func (sa *scriptSampler) start(s *session, b *backend, r *affinity.Request) (_ *rewrite, ready bool) {
-	l := sa.l
-	if !l.table.Limits.SampleScripts {
+	if !sa.l.table.Limits.SampleScripts {
 		return nil, true
 	}
-	schedule := sa.scheduleOf(r, r.Args[1])
-	switch {
-	case !sa.clearOfMonitors(s, r, schedule):
-		return nil, false
+	switch schedule := sa.scheduleOf(r, r.Args[1]); {
 	case !sa.due(r, schedule):
 		return nil, true
 	case !sa.affords(schedule):
-		return sa.skip(r, schedule), true
-	case r.Cmd.Flags.Has(command.FlagScriptText), r.Cmd.Flags.Has(command.FlagScript):
+		if schedule.taken > 0 {
+			schedule.next = sa.l.now + sampleCost
+		}
+		fallthrough
+	case isFunction(r):
+		return sa.skip(r), true
+	default:
 		return sa.probe(s, b, r, schedule)
 	}
-	return sa.monitor(s, b.srv, r, schedule)
+}
+
+// isFunction reports whether a script call is FCALL or FCALL_RO.
+func isFunction(r *affinity.Request) bool {
+	return r.Cmd.Flags&(command.FlagScript|command.FlagScriptText) == 0
 }
 
 // due reports whether a call should be sampled.
@@ -104,7 +104,7 @@ func (sa *scriptSampler) due(r *affinity.Request, schedule *sampleSchedule) bool
 // placesAll reports whether a call is known to stay in its slot.
 func (sa *scriptSampler) placesAll(r *affinity.Request, schedule *sampleSchedule) bool {
 	_, whole := sa.l.table.Placement.DatabaseSlot(r.DB)
-	return sa.isConfined(r, schedule) || whole && !schedule.selects
+	return sa.isConfined(r, schedule) || whole && !schedule.leaves
 }
 
 // scriptID identifies the script or function of a call, in its database.
@@ -125,7 +125,7 @@ func (sa *scriptSampler) scheduleOf(r *affinity.Request, script []byte) *sampleS
 	}
 	if sa.schedules[id] == nil {
 		if sa.schedules == nil || len(sa.schedules) >= maxSampledScripts {
-			sa.schedules, sa.suspects = map[uint64]*sampleSchedule{}, map[uint64]int{}
+			sa.schedules = map[uint64]*sampleSchedule{}
 		}
 		sa.schedules[id] = new(sampleSchedule)
 	}
@@ -134,10 +134,11 @@ func (sa *scriptSampler) scheduleOf(r *affinity.Request, script []byte) *sampleS
 
 // isConfined reports whether a script is known to use only its declared keys.
 func (sa *scriptSampler) isConfined(r *affinity.Request, schedule *sampleSchedule) bool {
-	if !schedule.inspected {
-		text := sa.textOf(r)
-		schedule.confined, schedule.inspected = text != nil && scripts.IsConfined(text), true
-		schedule.selects, schedule.loops = selectCommand.Match(text), luaLoop.Match(text)
+	if schedule.sha != "" {
+		return schedule.confined
+	}
+	if text := sa.textOf(r); text != nil {
+		schedule.sha, schedule.confined, schedule.escapes, schedule.leaves = scripts.SHA(text), scripts.IsConfined(text), scripts.Escapes(text), scripts.LeavesDatabase(text)
 	}
 	return schedule.confined
 }
@@ -155,7 +156,8 @@ func (sa *scriptSampler) textOf(r *affinity.Request) []byte {
 
 // mayWriteAnyKey reports whether a call could change a hot key outside its slot.
 func (sa *scriptSampler) mayWriteAnyKey(r *affinity.Request) bool {
-	return !r.Cmd.Flags.Has(command.FlagReadonly) && !sa.l.table.Limits.ConfineScripts && (sa.l.hot == nil || !sa.isConfined(r, sa.scheduleOf(r, r.Args[1])))
+	return !r.Cmd.Flags.Has(command.FlagReadonly) && !sa.l.table.Limits.ConfineScripts && !sa.l.checksScripts() &&
+		(sa.l.hot == nil || !sa.isConfined(r, sa.scheduleOf(r, r.Args[1])))
 }
 
 // looksTagged reports whether an argument has a hash tag, is short and is not JSON.
@@ -179,10 +181,7 @@ func (sa *scriptSampler) pay(schedule *sampleSchedule) {
 }
 
 // skip returns a rewrite that only records that the script has run unchecked.
-func (sa *scriptSampler) skip(r *affinity.Request, schedule *sampleSchedule) *rewrite {
-	if schedule.taken > 0 {
-		schedule.next = sa.l.now + sampleCost
-	}
+func (sa *scriptSampler) skip(r *affinity.Request) *rewrite {
 	script := r.Script()
 	return &rewrite{finish: func(reply []byte) []byte {
 		if !wasRejected(reply) {
@@ -193,16 +192,19 @@ func (sa *scriptSampler) skip(r *affinity.Request, schedule *sampleSchedule) *re
 }
 
 // probeOf returns a script's probe, from the cache if possible.
-func (sa *scriptSampler) probeOf(key probeKey, text []byte) *scripts.Probe {
+func (sa *scriptSampler) probeOf(key probeKey, script []byte) *scripts.Probe {
 	known := sa.l.r.commands.Catalog()
 	if probe := sa.probes[key]; probe != nil && known == sa.catalog {
 		return probe
 	}
 	var probe *scripts.Probe
-	if key.compiled == rehearsed {
-		probe = scripts.NewRehearsal(text, known)
-	} else {
-		probe = scripts.NewProbe(text, key.compiled, known)
+	switch {
+	case key.compiled == rehearsed:
+		probe = scripts.NewRehearsal(script, known)
+	case key.fence:
+		probe = scripts.NewFence(script, key.compiled, known)
+	default:
+		probe = scripts.NewProbe(script, key.compiled, known)
 	}
 	if sa.probeBytes += probe.Size(); sa.probes == nil || known != sa.catalog || sa.probeBytes > maxCachedProbeBytes {
 		sa.probes, sa.probeBytes, sa.catalog = map[probeKey]*scripts.Probe{}, probe.Size(), known
@@ -221,16 +223,16 @@ func (s *session) probeLimit() int {
 	return largeRequest + probeMargin
 }
 
-// probe samples EVAL or EVALSHA.
-func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, schedule *sampleSchedule) (_ *rewrite, ready bool) {
-	l, text, limit := sa.l, sa.textOf(r), s.probeLimit()
-	if text == nil || 2*len(text) > limit || len(l.current)+len(s.txn.frames()) > maxProbeBytes {
-		return sa.skip(r, schedule), true
+// wrapperOf returns the fence or the sampling probe for a call of EVAL or EVALSHA, or nil if there can be none. If ready is false, the
+// session is paused.
+func (sa *scriptSampler) wrapperOf(s *session, b *backend, r *affinity.Request, schedule *sampleSchedule, fence bool) (_ *scripts.Probe, ready bool) {
+	text := sa.textOf(r)
+	if text == nil || 2*len(text) > s.probeLimit() || len(sa.l.current)+len(s.txn.frames()) > maxProbeBytes {
+		return nil, true
 	}
-	script := r.Script()
-	probe := sa.probeOf(probeKey{script.Name, schedule.compiled}, text)
-	if step := "compile " + script.Name; schedule.compiled == "" && !s.hasDone(step) {
-		resume := s.awaitStep(step)
+	probe := sa.probeOf(probeKey{schedule.sha, schedule.compiled, fence}, text)
+	if schedule.compiled == "" && !s.hasDone("compile "+schedule.sha) {
+		resume := s.awaitStep("compile " + schedule.sha)
 		b.request(probe.CompileRequest(), func(reply []byte) {
 			if !resp.IsError(reply) {
 				schedule.compiled = scripts.Compiled(reply)
@@ -239,29 +241,49 @@ func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, sche
 		}).setup = true
 		return nil, false
 	}
-	if schedule.compiled == scripts.SyntaxError {
-		schedule.next = l.now + sampleInterval
+	if schedule.compiled != scripts.Compiles && schedule.compiled != scripts.CompilesOnValkey {
 		return nil, true
 	}
-	run := affinity.NewScriptRun(l.table.Placement, r)
-	load, frame := probe.Request(r.Args, run.RulePrefix())
-	if sa.pay(schedule); schedule.compiled != scripts.Compiles && schedule.compiled != scripts.CompilesOnValkey || len(frame) > limit {
-		return sa.skip(r, schedule), true
+	return probe, true
+}
+
+// probe samples EVAL or EVALSHA.
+func (sa *scriptSampler) probe(s *session, b *backend, r *affinity.Request, schedule *sampleSchedule) (_ *rewrite, ready bool) {
+	l := sa.l
+	probe, ready := sa.wrapperOf(s, b, r, schedule, false)
+	switch {
+	case !ready:
+		return nil, false
+	case schedule.compiled == scripts.SyntaxError:
+		schedule.next = l.now + sampleInterval
+		return nil, true
+	case probe == nil:
+		sa.pay(schedule)
+		return sa.skip(r), true
+	}
+	run, script := sa.newRun(r), r.Script()
+	w := &rewrite{frame: probe.Request(r.Args, []byte(run.RulePrefix()))}
+	if sa.pay(schedule); len(w.frame) > s.probeLimit() {
+		return sa.skip(r), true
+	}
+	if r.Cmd.Flags.Has(command.FlagScript) {
+		w.load = probe.LoadRequest()
 	}
 	if schedule.taken > 1 { // cache the script as EVAL would; skip the first call, since it may be a one-off and loaded scripts are never evicted
 		l.scripts.ensureLoaded(b, []byte(script.Name))
 	}
 	null, finish := s.protocol.AppendAs(nil, resp.AppendNull(nil)), sa.finisher(s, r)
-	return &rewrite{load, frame, func(reply []byte) []byte {
+	w.finish = func(reply []byte) []byte {
 		reply, report := probe.Unwrap(reply, null)
 		if report != nil {
 			run.AccessAll(sa.catalog, report.Commands)
-			finish(run, !report.Partial)
+			_ = finish(run, !report.Partial)
 		} else if !wasRejected(reply) {
 			l.r.affinities.Ran(script, false)
 		}
 		return reply
-	}}, true
+	}
+	return w, true
 }
 
 // wasRejected reports whether a reply shows that the server did not start a script.

@@ -3,7 +3,6 @@ package router
 import (
 	"fmt"
 	"math"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -59,7 +58,7 @@ func TestSampledScriptRepliesLikeRedis(t *testing.T) {
 
 func TestOneScriptCallIsEnoughToDetect(t *testing.T) {
 	t.Parallel()
-	r, _ := newCluster(t, 1, Config{})
+	r, _ := newCluster(t, 1, Config{}, "script-keys", "warn")
 	setRules(r, jobsRule)
 	w := dialWire(t, r)
 	for _, c := range []struct{ key, script, arg, want string }{
@@ -103,7 +102,7 @@ func TestIDInBracesIsDetected(t *testing.T) {
 func TestSampleNeedsNoOtherPermission(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
-	r, _ := newCluster(t, 1, Config{})
+	r, _ := newCluster(t, 1, Config{}, "script-keys", "warn")
 	changeState(r, func(s *topology.State) { s.Users = map[string]string{"app": "on nopass ~app:* +evalsha +incr"} })
 	w, sha := dialWire(t, r), scripts.SHA([]byte(relay))
 	w.wantPart(sha, "SCRIPT LOAD", relay)
@@ -114,64 +113,23 @@ func TestSampleNeedsNoOtherPermission(t *testing.T) {
 	}
 }
 
-// TestHeavyScriptsAreNotMonitored guards against MONITOR, which makes a heavy script about ten times slower.
-func TestHeavyScriptsAreNotMonitored(t *testing.T) {
+// A function cannot be wrapped, so it is rehearsed, which ends early for a heavy one.
+func TestFunctionIsReportedUnlessItIsChecked(t *testing.T) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
-	r, servers := newCluster(t, 1, Config{})
+	r, _ := newCluster(t, 1, Config{}, "script-keys", "warn")
 	w := dialWire(t, r)
-	const heavy = "local k, v = KEYS[1], string.rep('x', 1000) for i = 1, 2e4 do redis.call('set', k, v) end"
-	w.wantPart("lib", "FUNCTION LOAD", "#!lua name=lib\nredis.register_function('heavy', function(KEYS) "+heavy+" end)")
-	w.wantPart("$-1", "EVAL", heavy, "1", "k")
-	w.wantPart("$-1", "FCALL heavy 1 k")
-	if stats := servers[0].Do(t, "INFO", "commandstats"); strings.Contains(stats, "cmdstat_monitor") {
-		t.Errorf("MONITOR was used:\n%s", stats)
-	}
-	if got := suggested(t, r); !strings.HasPrefix(got, "[script heavy has run, but could not be checked") {
-		t.Errorf("suggested %s", got)
-	}
-}
-
-func TestHeavyCallIsNotMonitoredWithAnotherFunction(t *testing.T) {
-	t.Parallel()
-	resptest.Needs(t, 7, 0)
-	// Under MONITOR, the script's INFO would show 20 MB of queued lines.
-	const heavy = "for i = 1, 2e4 do redis.call('set', KEYS[1], string.rep('x', 1000)) end return redis.call('info', 'memory')"
-	r, _ := newCluster(t, 1, Config{})
-	w := dialWire(t, r)
-	w.wantPart("tiny", "FUNCTION LOAD", "#!lua name=tiny\nredis.register_function('tiny', function(KEYS) return redis.call('incr', KEYS[1]) end)")
-	w.wantPart("heavy", "FUNCTION LOAD", "#!lua name=heavy\nredis.register_function('heavy', function(KEYS) "+heavy+" end)")
-	usedMemory := regexp.MustCompile(`used_memory:(\d+)`)
-	for _, calls := range []string{"FCALL heavy 1 k", `EVAL "` + heavy + `" 1 k`} {
-		for _, format := range []string{"FCALL tiny 1 {k}n\r\n%s\r\n", "MULTI\r\nFCALL tiny 1 {k}n\r\n%s\r\nEXEC\r\n"} {
-			pipeline, reply := fmt.Sprintf(format, calls), ""
-			w.send(pipeline)
-			for range strings.Count(pipeline, "\n") {
-				reply = w.read()
-			}
-			if used, _ := strconv.Atoi(usedMemory.FindStringSubmatch(reply)[1]); used > 15<<20 {
-				t.Errorf("%.50q: the server used %d bytes, so the call was monitored", pipeline, used)
-			}
-		}
-	}
-}
-
-func TestFunctionIsReportedUntilItIsChecked(t *testing.T) {
-	t.Parallel()
-	resptest.Needs(t, 7, 0)
-	r, servers := newCluster(t, 1, Config{Loops: 1})
-	w := dialWire(t, r)
-	w.wantPart("lib", "FUNCTION LOAD", "#!lua name=lib\nredis.register_function('f', function(keys) for i = 1, 2 do redis.call('incr', keys[1]) end end)")
+	w.wantPart("lib", "FUNCTION LOAD", "#!lua name=lib\nredis.register_function('f', function(keys, args) for i = 1, args[1] do redis.call('incr', keys[1]) end end)")
 	w.wantPart("not found", "FCALL missing 1 k")
-	w.wantPart("$-1", "FCALL f 1 k")
+	w.wantPart("$-1", "FCALL f 1 k 5000")
 	if got := suggested(t, r); !strings.HasPrefix(got, "[script f has run") {
 		t.Errorf("suggested %s", got)
 	}
-	resptest.WaitFor(t, "a sample", func() bool {
-		servers[0].Do(t, "SET", "large", strings.Repeat("x", 1<<20))
-		w.do("FCALL", "f", "1", "k")
-		return suggested(t, r) == "[]"
-	})
+	w.wantPart("$-1", "FCALL f 1 k 2")
+	w.wantReply(bulk("5002"), "GET", "k")
+	if got := r.Affinities(t.Context()); len(got) > 0 {
+		t.Errorf("recorded %v", got)
+	}
 }
 
 func TestScriptWriteInvalidatesHotKeys(t *testing.T) {
@@ -255,7 +213,7 @@ func BenchmarkSampledScript(b *testing.B) {
 
 func TestSelectOutOfADatabaseRuleIsDetected(t *testing.T) {
 	t.Parallel()
-	r, _ := newCluster(t, 1, Config{})
+	r, _ := newCluster(t, 1, Config{}, "script-keys", "warn")
 	rule := topology.Rule{Name: "six", DB: new(6), Slot: 5}
 	setRules(r, rule)
 	w := dialWire(t, r)

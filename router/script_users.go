@@ -16,14 +16,22 @@ import (
 // userLifetime is how long a connection assumes that an ACL user it defined still exists on the server.
 const userLifetime = int64(5 * time.Second)
 
-// scriptUsers holds the ACL users that one connection has defined, by caller name.
+// scriptUsers holds the ACL users that one connection has defined.
 type scriptUsers struct {
 	// number is unique among a loop's open connections to the server. Each connection needs its own users, because their key
 	// patterns change with each call.
-	number   int
-	byCaller map[string]scriptUser
-	pending  map[string]*userRefresh
+	number  int
+	byRole  map[roleKey]scriptUser
+	pending map[roleKey]*userRefresh
 }
+
+// roleKey identifies a scriptRole across changes to its caller.
+type roleKey struct {
+	caller   string
+	confined bool
+}
+
+func (r scriptRole) key() roleKey { return roleKey{r.caller.Name, r.confined} }
 
 type scriptUser struct {
 	name string // empty if scripts run without a user
@@ -38,10 +46,10 @@ type scriptUser struct {
 
 // userRefresh checks or defines one user on behalf of all sessions that wait for it.
 type userRefresh struct {
-	g      *scriptGuard
-	b      *backend
-	caller *acl.User
-	user   scriptUser
+	g    *scriptGuard
+	b    *backend
+	role scriptRole
+	user scriptUser
 	// steps are the arguments of each ACL SETUSER.
 	steps   [][]string
 	waiting []func()
@@ -49,9 +57,9 @@ type userRefresh struct {
 
 // refresh makes sure that the server has a caller's user, and then calls done. It defines the user only if the server's
 // version differs, because that takes time quadratic in the number of patterns.
-func (g *scriptGuard) refresh(b *backend, caller *acl.User, done func()) {
+func (g *scriptGuard) refresh(b *backend, role scriptRole, done func()) {
 	l, users := g.l, &b.users
-	if r := users.pending[caller.Name]; r != nil && r.user.generation == l.table.Generation {
+	if r := users.pending[role.key()]; r != nil && r.user.generation == l.table.Generation {
 		r.waiting = append(r.waiting, done)
 		return
 	}
@@ -61,19 +69,23 @@ func (g *scriptGuard) refresh(b *backend, caller *acl.User, done func()) {
 	}
 	for n := 1; users.number == 0; n++ {
 		if !slices.ContainsFunc(b.srv.allConns(), func(other *backend) bool { return other.users.number == n }) {
-			*users = scriptUsers{n, map[string]scriptUser{}, map[string]*userRefresh{}}
+			*users = scriptUsers{n, map[roleKey]scriptUser{}, map[roleKey]*userRefresh{}}
 		}
 	}
-	maps.DeleteFunc(users.byCaller, func(name string, _ scriptUser) bool {
-		return name != acl.Unrestricted.Name && l.table.Users.ByName[name] == nil
+	maps.DeleteFunc(users.byRole, func(key roleKey, _ scriptUser) bool {
+		return key.caller != acl.Unrestricted.Name && l.table.Users.ByName[key.caller] == nil
 	})
-	r := &userRefresh{g: g, b: b, caller: caller, steps: g.definition(caller), waiting: []func(){done}}
+	r := &userRefresh{g: g, b: b, role: role, steps: g.definition(role), waiting: []func(){done}}
+	connection := fmt.Sprint(l.index, "-", users.number)
+	if role.confined {
+		connection += "c"
+	}
 	r.user = scriptUser{
-		name:       acl.ScriptUser(caller.Name, l.r.cfg.NodeID, fmt.Sprint(l.index, "-", users.number)),
+		name:       acl.ScriptUser(role.caller.Name, l.r.cfg.NodeID, connection),
 		generation: l.table.Generation, rules: acl.Hash(fmt.Sprint(r.steps)),
 	}
-	users.pending[caller.Name] = r
-	if was := users.byCaller[caller.Name]; was.rules == r.user.rules && was.stored != "" {
+	users.pending[role.key()] = r
+	if was := users.byRole[role.key()]; was.rules == r.user.rules && was.stored != "" {
 		r.check(was.stored)
 	} else {
 		r.define()
@@ -82,18 +94,21 @@ func (g *scriptGuard) refresh(b *backend, caller *acl.User, done func()) {
 
 // definition returns the ACL SETUSER calls that define a caller's user. Each command rule gets its own call, since the server may
 // lack some commands. Patterns go together in the last call, because the server copies the user on every call.
-func (g *scriptGuard) definition(caller *acl.User) [][]string {
-	limits, rules := &g.l.table.Limits, caller.ServerRules()
+func (g *scriptGuard) definition(role scriptRole) [][]string {
+	limits, rules := &g.l.table.Limits, role.caller.ServerRules()
 	if !limits.Flush {
 		rules = append(rules, "-flushall", "-flushdb")
 	}
 	if !limits.DumpRestore {
 		rules = append(rules, "-dump", "-restore", "-restore-asking")
 	}
+	for i := 0; role.confined && limits.CheckScripts && i < len(confinedCommands); i++ {
+		rules = append(rules, "-"+confinedCommands[i])
+	}
 	steps, last := [][]string{{"reset"}}, []string{"on", g.hash}
 	for _, rule := range rules {
 		switch isKey := rule[0] == '~' || rule[0] == '%'; {
-		case isKey && limits.ConfineScripts: // each call sets its own key patterns
+		case isKey && role.confined: // each call sets its own key patterns
 		case isKey || rule[0] == '&':
 			last = append(last, rule)
 		default:
@@ -105,7 +120,7 @@ func (g *scriptGuard) definition(caller *acl.User) [][]string {
 
 // check defines the user again unless the server's version has the given digest.
 func (r *userRefresh) check(stored string) {
-	if r.g.l.table.Limits.ConfineScripts {
+	if r.role.confined {
 		r.b.request(resp.AppendCommandStrings(nil, "ACL", "SETUSER", r.user.name, "resetkeys"), func([]byte) {})
 	}
 	r.read(func() {
@@ -143,7 +158,7 @@ func (r *userRefresh) read(done func()) {
 }
 
 // superseded reports whether a refresh for a newer table has started.
-func (r *userRefresh) superseded() bool { return r.b.users.pending[r.caller.Name] != r }
+func (r *userRefresh) superseded() bool { return r.b.users.pending[r.role.key()] != r }
 
 // finish records the outcome and resumes the sessions.
 func (r *userRefresh) finish(failure []byte) {
@@ -155,18 +170,20 @@ func (r *userRefresh) finish(failure []byte) {
 	if r.superseded() {
 		return
 	}
-	g, l, users, caller := r.g, r.g.l, &r.b.users, r.caller
-	delete(users.pending, caller.Name)
-	delete(users.byCaller, caller.Name)
+	g, l, users, role := r.g, r.g.l, &r.b.users, r.role
+	delete(users.pending, role.key())
+	delete(users.byRole, role.key())
 	switch {
 	case failure == nil:
 		r.user.until = l.now + userLifetime
-		users.byCaller[caller.Name] = r.user
+		users.byRole[role.key()] = r.user
 	case isTransient(failure) || r.b.state == backendClosed:
 		g.failure = failure
-	case caller.Free() && !l.table.Limits.ConfineScripts: // unrestricted callers may still run scripts on servers that refuse ACL SETUSER
+	case role.caller.Free() && !role.confined: // unrestricted callers may still run scripts on servers that refuse ACL SETUSER
 		l.warn("flush-commands and dump-restore do not apply inside scripts, because the server refuses ACL SETUSER", "server", r.b.srv.Addr)
-		users.byCaller[caller.Name] = scriptUser{generation: r.user.generation, until: l.now + 12*userLifetime}
+		users.byRole[role.key()] = scriptUser{generation: r.user.generation, until: l.now + 12*userLifetime}
+	case role.caller.Free() && l.table.Limits.CheckScripts:
+		g.failure = append([]byte("-NOPERM the call was not run, because script-keys check needs ACL SETUSER for it; allow that on the server, or run CODIS.CONFIG SET script-keys warn: "), failure[1:]...)
 	default:
 		g.failure = append([]byte("-NOPERM the script was not run, because the server refuses the ACL SETUSER that restricts it: "), failure[1:]...)
 	}

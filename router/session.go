@@ -113,8 +113,8 @@ type session struct {
 	shown bool
 	// stepsDone lists the preparatory steps completed for the paused request.
 	stepsDone []string
-	// rehearsalFailure, if not nil, is the reply to the paused script call.
-	rehearsalFailure []byte
+	// rehearsals holds what is known about the script calls of the paused request, by callID.
+	rehearsals map[uint64]*rehearsal
 	// blocked is non-nil during a blocking command.
 	blocked *blocked
 	writes  writeSet
@@ -338,7 +338,7 @@ func (s *session) consume(buf []byte) (used int) {
 		}
 		if s.waitsSince != 0 {
 			l.stats.Waits.Observe(l.now - s.waitsSince)
-			s.waitsSince, s.stepsDone = 0, nil
+			s.waitsSince, s.stepsDone, s.rehearsals = 0, nil, nil
 		}
 		if s.tracking != nil && !s.txn.active() {
 			s.tracking.endRequest(s.lastCommand)

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"codis/migrate/fence"
+	"codis/raftstore/topology"
+	"codis/router/affinity"
 	"codis/router/command"
 	"codis/router/internal/buffer"
 	"codis/router/internal/masterinfo"
@@ -170,8 +172,25 @@ func (sp *splitter) split(s *session, cmd *command.Command, args [][]byte, frame
 		l.tracker.trackPart(s, q, pieces[0].b, cmd, args, func(int) bool { return true })
 		return true
 	}
+	if l.table.Placement.HasExact() && sp.awaitsReunion(s, cmd, args) {
+		return false
+	}
 	sp.sendPieces(s, cmd, args, pieces, order, slots)
 	return true
+}
+
+// awaitsReunion pauses the session and returns true if a rule for exact keys has separated keys that share a hash tag or an object. The
+// application can expect such a command to be atomic.
+func (sp *splitter) awaitsReunion(s *session, cmd *command.Command, args [][]byte) bool {
+	p := sp.l.table.Placement
+	if last := args[len(args)-cmd.Step]; !bytes.Equal(p.Tag(s.db, args[cmd.First]), p.Tag(s.db, last)) {
+		return false
+	}
+	use := affinity.Use{Kind: topology.AffinityCommand}
+	for i := cmd.First; i < len(args); i += cmd.Step {
+		use.Keys = append(use.Keys, affinity.Key{DB: s.db, Name: args[i]})
+	}
+	return use.HasOneTag(p) && use.Slot(p) == everySlot && sp.l.r.automatic() && sp.l.colocator.resolve(s, cmd, &crossSlot{errCrossSlot, use}) == nil
 }
 
 // serverOf returns the server for one key of a split command whose slots are not paused.

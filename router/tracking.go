@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"codis/raftstore/topology"
 	"codis/router/command"
 	"codis/router/internal/routing"
 	"codis/router/resp"
@@ -23,7 +24,9 @@ type tracker struct {
 	l       *loop
 	clients int // with tracking enabled
 	// readers holds the sorted readers of each key, by slot and key. entries counts them, and bytes estimates their memory.
-	readers        map[int]map[string][]reader
+	readers map[int]map[string][]reader
+	// databases holds the databases that keys have been read from.
+	databases      map[int]bool
 	entries, bytes int
 	broadcast      broadcaster
 	// noLoopOwners marks the ranges of pool keys, from noLoopKeyBase, that belong to a client. Only the server knows which command
@@ -325,8 +328,9 @@ func (tr *tracker) record(s *session, at poolKey, keys []string, from *server) {
 			continue
 		}
 		if tr.readers == nil {
-			tr.readers = make(map[int]map[string][]reader)
+			tr.readers, tr.databases = make(map[int]map[string][]reader), map[int]bool{}
 		}
+		tr.databases[at.db()] = true
 		if tr.readers[slot] == nil {
 			tr.readers[slot] = make(map[string][]reader)
 		}
@@ -399,19 +403,32 @@ func (tr *tracker) removeSlots(in func(slot int) bool) map[*session][]string {
 	return kept
 }
 
-// adopt invalidates the slots that the new table pauses or assigns to another master. It invalidates all slots if the co-location
-// rules change.
+// adopt invalidates the slots that the new table pauses or assigns to another master. It also invalidates those from which new
+// co-location rules take a tracked key.
 func (tr *tracker) adopt(t *routing.Table) {
 	if len(tr.readers) == 0 {
 		return
 	}
 	moved := func(slot int) bool {
 		was, is := tr.l.table.Slots[slot], t.Slots[slot]
-		return tr.l.table.Placement != t.Placement || was == nil || is == nil || tr.l.table.Targets[was.Master].Key() != t.Targets[is.Master].Key()
+		return was == nil || is == nil || tr.l.table.Targets[was.Master].Key() != t.Targets[is.Master].Key() ||
+			tr.l.table.Placement != t.Placement && tr.losesKey(slot, t.Placement)
 	}
 	for s, keys := range tr.removeSlots(moved) {
 		s.push(invalidation(keys))
 	}
+}
+
+// losesKey reports whether a placement puts one of a slot's tracked keys in another slot.
+func (tr *tracker) losesKey(slot int, p *topology.Placement) bool {
+	for key := range tr.readers[slot] {
+		for db := range tr.databases {
+			if name := []byte(key); p.Slot(db, name) != tr.l.table.Placement.Slot(db, name) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // invalidateGroup flushes the caches of all clients that have read from a group, or from any group for 0.

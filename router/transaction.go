@@ -39,6 +39,11 @@ type txState struct {
 func (t *txState) active() bool   { return t.open != nil }
 func (t *txState) watching() bool { return t.watch != nil }
 
+// hasScript reports whether a script is queued.
+func (t *txState) hasScript() bool {
+	return t.open != nil && slices.ContainsFunc(t.open.commands, func(c queued) bool { return c.cmd.RunsScript() })
+}
+
 // frames returns the encoded commands that are queued.
 func (t *txState) frames() []byte {
 	if t.open == nil {
@@ -88,6 +93,10 @@ type transaction struct {
 	// owns all slots, and split is set otherwise.
 	slot  int
 	split bool
+	// splits is set once EXEC has found that the transaction may be split. anchored is set if it has a script without keys.
+	splits, anchored bool
+	// watched is set while the parts of a split transaction with WATCH are sent.
+	watched bool
 	// layout is the layout that the slots were computed for. separated is set if the keys are in different slots, and are
 	// either waiting for a rule or were separated by a newer layout.
 	layout    routing.Layout
@@ -117,10 +126,10 @@ type queued struct {
 	// scan is set if the reply has a cursor. script is the SHA1 of the script to run, if any.
 	scan   *cursor.Element
 	script []byte
-	// login holds the commands that switch to the script's ACL user.
-	login [][]byte
-	// rewrite is non-nil if the command or its reply must be changed.
-	rewrite *rewrite
+	// anchor is the Anchor of a script without keys.
+	anchor []byte
+	// scriptPlan is also used for the rewrite of other commands.
+	scriptPlan
 	// denied is the reply if permission was revoked after queuing, in which case the command is not sent.
 	denied []byte
 }
@@ -209,6 +218,7 @@ func (t *txState) queue(s *session, cmd *command.Command, args [][]byte, frame [
 			frame, c.scan = s.l.frame, &scan
 		}
 	}
+	tx.anchored = tx.anchored || cmd.RunsScript() && slot == noSlot
 	if cmd.Flags.Has(command.FlagScript) {
 		c.script = bytes.Clone(args[1])
 	} else if cmd.Flags.Has(command.FlagScriptText) {
@@ -268,7 +278,9 @@ func notInTransaction(name string) string {
 func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 	tx := t.open
 	t.recheckPermissions(s)
-	if t.relocate(s); tx != nil && tx.separated != nil {
+	if t.relocate(s); tx != nil && (tx.separated != nil || tx.anchored) {
+		t.updateAnchors(s)
+		tx.splits = t.maySplit(s)
 		t.placeAll(s) // the error may refer to the arguments of an earlier request
 	}
 	switch {
@@ -285,7 +297,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 		return true
 	case tx.separated != nil:
 		return t.awaitRule(s, cmd)
-	case !t.awaitInfo(s):
+	case !t.awaitNodeReplies(s):
 		return false
 	case tx.split:
 		return t.execSplit(s, cmd)
@@ -336,10 +348,7 @@ func (t *txState) prepare(s *session, cmd *command.Command, b *backend, tx *tran
 	case !c.cmd.RunsScript():
 		ready, taken = c.prepareServerWide(s, cmd, b, tx.request(i).Args)
 	default:
-		r := tx.request(i)
-		if c.login, ready, taken = s.l.scriptGuard.prepare(s, b, cmd, r); ready && c.rewrite == nil {
-			c.rewrite, ready = s.l.scriptSampler.start(s, b, r)
-		}
+		ready, taken = s.l.scriptGuard.prepare(s, b, cmd, tx.request(i), &c.scriptPlan)
 	}
 	if taken {
 		t.reset(s)

@@ -3,7 +3,6 @@ package router
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strconv"
 
@@ -12,6 +11,7 @@ import (
 	"codis/router/affinity"
 	"codis/router/command"
 	"codis/router/internal/cursor"
+	"codis/router/internal/routing"
 	"codis/router/resp"
 )
 
@@ -35,31 +35,61 @@ func needsNode(cmd *command.Command) bool {
 
 // locateDatabase returns the slot of a command for which needsDatabase is true.
 func (lc *locator) locateDatabase(s *session, r *affinity.Request) (int, error) {
-	refusal, use := errors.New(notInTransaction(r.Cmd.Name)), affinity.Use{Kind: topology.AffinityCommand, Keys: []affinity.Key{{DB: r.DB}}}
+	use := affinity.Use{Kind: topology.AffinityCommand, Keys: []affinity.Key{{DB: r.DB}}}
 	switch slot, whole := lc.l.table.Placement.DatabaseSlot(r.DB); {
 	case r.Cmd.Name == "flushall" && lc.l.table.OneGroup:
 		return everySlot, nil
 	case r.Cmd.Name == "flushall":
-		return 0, refusal
+		return 0, errors.New(notInTransaction(r.Cmd.Name))
 	case whole:
 		lc.recordRuled(use)
 		return slot, nil
 	}
-	return everySlot, lc.span(s, use, fmt.Errorf("%w on several groups: use a single group", refusal))
+	return everySlot, lc.span(s, use, errWholeDatabaseIn(r.Cmd))
 }
 
-// awaitInfo reports whether the queued INFO commands have their replies. They describe the node just before EXEC.
-func (t *txState) awaitInfo(s *session) (ready bool) {
+func errWholeDatabaseIn(cmd *command.Command) error {
+	return errors.New(notInTransaction(cmd.Name) + " on several groups: use a single group")
+}
+
+// readsAllGroups reports whether a command for which needsDatabase is true could be part of a batch that runs on several groups.
+func (l *loop) readsAllGroups(r *affinity.Request) bool {
+	_, whole := l.table.Placement.DatabaseSlot(r.DB)
+	return l.table.Limits.SplitBatches && !l.table.OneGroup && !whole && r.Cmd.Flags.Has(command.FlagReadonly)
+}
+
+// placeClusterRead is place for such a command. It needs no slot, because the node serves it or sends it to the group in its cursor.
+func (t *txState) placeClusterRead(r *affinity.Request) (int, error) {
+	if !t.open.splits {
+		return noSlot, &crossSlot{errWholeDatabaseIn(r.Cmd), affinity.Use{Kind: topology.AffinityCommand, Keys: []affinity.Key{{DB: r.DB}}}}
+	}
+	t.open.split = true
+	return noSlot, nil
+}
+
+// awaitNodeReplies reports whether the queued commands that the node serves have their replies. These describe the moment just before EXEC.
+func (t *txState) awaitNodeReplies(s *session) (ready bool) {
 	for i := range t.open.commands {
 		c := &t.open.commands[i]
-		if c.cmd.Local != command.LocalInfo || c.rewrite != nil {
+		var work func(context.Context) []byte
+		switch {
+		case c.rewrite != nil:
+		case c.cmd.Local == command.LocalInfo:
+			work = s.description(c.cmd, t.open.request(i).Args)
+		case needsDatabase(c.cmd) && c.slot == noSlot && c.cmd.Name != "scan":
+			if s.pending > 0 { // it must see the session's earlier writes
+				return s.awaitReplies()
+			}
+			work = s.keyspaceReply(c.db, c.cmd, t.open.request(i).Args)
+		}
+		if work == nil {
 			continue
 		}
-		l, protocol, describe, resume := s.l, s.protocol, s.description(c.cmd, t.open.request(i).Args), s.awaitStep("INFO")
+		l, protocol, resume := s.l, s.protocol, s.awaitStep(c.cmd.Name)
 		l.r.spawn(func(ctx context.Context) {
-			reply := protocol.AppendAs(nil, describe(ctx))
+			reply := protocol.AppendAs(nil, work(ctx))
 			l.post(func() {
-				c.rewrite = &rewrite{frame: []byte(pingFrame), finish: func([]byte) []byte { return reply }}
+				c.rewrite = constantReply(reply)
 				resume()
 			})
 		})
@@ -68,9 +98,40 @@ func (t *txState) awaitInfo(s *session) (ready bool) {
 	return true
 }
 
+// constantReply replaces a command with PING, and its reply with the given one.
+func constantReply(reply []byte) *rewrite {
+	return &rewrite{frame: []byte(pingFrame), finish: func([]byte) []byte { return reply }}
+}
+
+// slotOfScan returns a slot of the group that a SCAN continues with, or noSlot.
+func slotOfScan(l *loop, args [][]byte) int {
+	if w, more := nextWalk(l.table, args); more {
+		for slot := range topology.SlotCount {
+			if l.table.GroupOf(slot) == w.Group {
+				return slot
+			}
+		}
+	}
+	return noSlot
+}
+
+// nextWalk returns the position at which a queued SCAN continues. more is false at the end, or if its cursor is invalid.
+func nextWalk(t *routing.Table, args [][]byte) (_ cursor.Keyspace, more bool) {
+	encoded, err := strconv.ParseUint(string(args[1]), 10, 64)
+	w, ahead := cursor.ParseKeyspace(encoded, t)
+	if ahead {
+		w = cursor.Start(t)
+	}
+	w, more = w.Next(t)
+	return w, more && err == nil
+}
+
 // prepareServerWide is the part of prepare for commands that match needsDatabase or needsNode.
 func (c *queued) prepareServerWide(s *session, exec *command.Command, b *backend, args [][]byte) (ready, taken bool) {
 	unchanged := func(reply []byte) []byte { return reply }
+	if c.slot == noSlot && c.rewrite != nil && c.cmd.Name != "scan" { // the node has served it
+		return true, false
+	}
 	switch c.cmd.Name {
 	case "flushdb", "flushall": // a flush also affects paused slots
 		c.flush = new(newFlush(s, c.cmd, c.db))
@@ -112,18 +173,13 @@ func withoutReserved(reply []byte) []byte {
 // scanOnce rewrites a queued SCAN to use the same cursors as outside a transaction. The SCAN cannot be repeated, so its COUNT is
 // raised enough for the truncated cursor to advance.
 func scanOnce(l *loop, db int, args [][]byte) *rewrite {
-	encoded, err := strconv.ParseUint(string(args[1]), 10, 64)
-	if err != nil {
-		return &rewrite{frame: []byte(pingFrame), finish: func([]byte) []byte { return []byte(invalidCursorText) }}
+	if _, err := strconv.ParseUint(string(args[1]), 10, 64); err != nil {
+		return constantReply([]byte(invalidCursorText))
 	}
 	t := l.table.ForDatabase(db)
-	w, ahead := cursor.ParseKeyspace(encoded, t)
-	if ahead {
-		w = cursor.Start(t)
-	}
-	w, more := w.Next(t)
+	w, more := nextWalk(t, args)
 	if !more {
-		return &rewrite{frame: []byte(pingFrame), finish: func([]byte) []byte { return []byte(scanEndText) }}
+		return constantReply([]byte(scanEndText))
 	}
 	p := newPage(w, poolKey(db), args)
 	p.count = max(p.count, laterCount)

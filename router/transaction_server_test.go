@@ -34,7 +34,7 @@ func TestServerWideCommandsInTransaction(t *testing.T) {
 // TestScanContinuesOutsideTransaction checks that cursors are the same inside and outside MULTI (COMMANDS T6).
 func TestScanContinuesOutsideTransaction(t *testing.T) {
 	t.Parallel()
-	r, _ := newCluster(t, 2, Config{}, "flush-commands", "yes")
+	r, _ := newCluster(t, 2, Config{}, "flush-commands", "yes", "transactions", "one-slot")
 	w := dialWire(t, r)
 	w.wantPart("OK", "MULTI")
 	w.wantPart("run CODIS.COLOCATE ADD db0 DB 0", "SCAN 0")

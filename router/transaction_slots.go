@@ -13,9 +13,12 @@ import (
 // place adds a command's keys to the transaction, and returns their slot.
 func (t *txState) place(s *session, r *affinity.Request) (int, error) {
 	l := s.l
-	tx, splits := t.open, l.table.Limits.SplitTransactions
+	tx, splits := t.open, l.table.Limits.SplitTransactions || t.open.splits
 	slot, err := l.locator.locate(r)
 	if slot == noSlot && needsDatabase(r.Cmd) {
+		if l.readsAllGroups(r) {
+			return t.placeClusterRead(r)
+		}
 		slot, err = l.locator.locateDatabase(s, r)
 	} else if slot == everySlot && r.Cmd.Policy != command.PolicySplit {
 		if !l.table.OneGroup && !l.r.automatic() {
@@ -29,8 +32,8 @@ func (t *txState) place(s *session, r *affinity.Request) (int, error) {
 	switch joined := affinity.Join(tx.slot, slot); {
 	case joined != everySlot || l.table.OneGroup:
 		tx.slot = joined
-	case !splits && l.r.automatic():
-		return slot, &crossSlot{error: errCrossSlot} // see awaitRule
+	case !splits && (l.r.automatic() || l.table.Limits.SplitBatches || l.table.Placement.HasSplits()):
+		return slot, &crossSlot{error: errCrossSlot} // EXEC splits the transaction, or calls awaitRule
 	case !splits:
 		observed := t.observe(refusalContext)
 		observed.Add(r)
@@ -43,13 +46,24 @@ func (t *txState) place(s *session, r *affinity.Request) (int, error) {
 	return slot, nil
 }
 
+// maySplit reports whether the complete transaction may run separately on each group.
+func (t *txState) maySplit(s *session) bool {
+	table, use := s.l.table, t.observe(len(t.open.commands)).Use()
+	if len(use.Keys) == 0 || table.Placement.HasExact() && s.l.r.automatic() && use.HasOneTag(table.Placement) {
+		return false
+	}
+	return use.Kind == topology.AffinityBatch && table.Limits.SplitBatches || use.Splits(table.Placement)
+}
+
 // awaitRule handles EXEC for a transaction whose keys are in several slots. It waits for one rule for all of them, or discards the
 // transaction.
 func (t *txState) awaitRule(s *session, cmd *command.Command) (taken bool) {
 	err := t.open.separated
-	if spans, ok := errors.AsType[*crossSlot](err); ok && !s.l.table.Limits.SplitTransactions {
+	if spans, ok := errors.AsType[*crossSlot](err); ok && !s.l.table.Limits.SplitTransactions && !t.open.splits {
 		use := t.observe(len(t.open.commands)).Use()
-		use.Keys = append(use.Keys, spans.use.Keys...)
+		if use.Keys = append(use.Keys, spans.use.Keys...); t.hasCrossSlotCommand(s) {
+			use.Kind = topology.AffinityCommand
+		}
 		err = &crossSlot{spans.error, use}
 	}
 	switch err = s.l.colocator.resolve(s, cmd, err); {
@@ -62,6 +76,16 @@ func (t *txState) awaitRule(s *session, cmd *command.Command) (taken bool) {
 		s.respond(cmd, resp.AppendError(nil, t.deny(s, cmd, s.login.redact(err))))
 	}
 	return true
+}
+
+// hasCrossSlotCommand reports whether one of the queued commands needs a rule even if the transaction is split.
+func (t *txState) hasCrossSlotCommand(s *session) bool {
+	for i, c := range t.open.commands {
+		if needsDatabase(c.cmd) || c.cmd.Policy != command.PolicySplit && t.open.request(i).Slot(s.l.table.Placement) == everySlot {
+			return true
+		}
+	}
+	return false
 }
 
 // refusalContext is the maximum number of rejected cross-slot commands that are recorded per transaction.
@@ -83,7 +107,7 @@ func (t *txState) recordRefused(l *loop, r *affinity.Request) {
 func (t *txState) observe(n int) *affinity.Transaction {
 	observed := new(affinity.Transaction)
 	if t.watch != nil {
-		observed.Watch(t.watch.first)
+		observed.Watch(t.watch.watched()...)
 	}
 	for i := range min(n, len(t.open.commands)) {
 		observed.Add(t.open.request(i))
@@ -95,12 +119,31 @@ func (t *txState) observe(n int) *affinity.Transaction {
 func (t *txState) record(s *session) {
 	l := s.l
 	switch tx := t.open; {
+	case tx.splits:
 	case tx.split || tx.slot == everySlot:
-		if use := t.observe(len(tx.commands)).Use(); use.Slot(l.table.Placement) == everySlot {
+		if use := t.recordedUse(l); use.Slot(l.table.Placement) == everySlot {
 			l.r.affinities.ObserveWithin(use, s.login.account)
 		}
 	case tx.slot != noSlot && l.locator.checksRuled(tx.slot):
-		l.locator.recordRuled(t.observe(len(tx.commands)).Use())
+		l.locator.recordRuled(t.recordedUse(l))
+	}
+}
+
+func (t *txState) recordedUse(l *loop) affinity.Use {
+	if l.table.Limits.SplitTransactions {
+		return t.observe(len(t.open.commands)).UseIfSplit()
+	}
+	return t.observe(len(t.open.commands)).Use()
+}
+
+// updateAnchors adopts what the rehearsals have found out about the scripts without keys.
+func (t *txState) updateAnchors(s *session) {
+	for i := range t.open.commands {
+		if c := &t.open.commands[i]; c.cmd.RunsScript() {
+			if r := t.open.request(i); len(r.Keys) == 0 {
+				c.anchor = s.l.scriptSampler.anchorOf(s, r)
+			}
+		}
 	}
 }
 
@@ -123,7 +166,7 @@ func (t *txState) placeAll(s *session) {
 func (tx *transaction) request(i int) *affinity.Request {
 	scanner := queueScanner()
 	_, _ = scanner.Next(tx.frame(i))
-	r := &affinity.Request{DB: tx.commands[i].db, Cmd: tx.commands[i].cmd, Args: scanner.Args()}
+	r := &affinity.Request{DB: tx.commands[i].db, Cmd: tx.commands[i].cmd, Args: scanner.Args(), Anchor: tx.commands[i].anchor}
 	r.Keys, _ = r.Cmd.AppendKeys(nil, r.Args)
 	return r
 }

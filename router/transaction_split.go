@@ -18,7 +18,7 @@ type txPart struct {
 	failed bool
 }
 
-// execSplit implements the setting "transactions split": it runs one transaction per server, once all connections are available. A
+// execSplit runs one transaction per server, once all connections are available. A
 // failed part returns its error for each of its commands.
 func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
 	tx, joins := t.open.bySlot()
@@ -45,7 +45,6 @@ func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
 			tx.sendPart(whole, p, replied)
 		}
 	}
-	s.l.tracker.track(s, whole, nil, tx.reads)
 	t.reset(s)
 	return true
 }
@@ -64,6 +63,9 @@ func (t *txState) parts(s *session, cmd *command.Command, tx *transaction) (part
 	partOf = make([]int, len(tx.commands))
 	for i, c := range tx.commands {
 		slot := c.slot
+		if slot == noSlot && c.cmd.Name == "scan" {
+			slot = slotOfScan(s.l, tx.request(i).Args)
+		}
 		if slot == noSlot {
 			slot = tx.slot
 		}
@@ -92,7 +94,7 @@ func (t *txState) parts(s *session, cmd *command.Command, tx *transaction) (part
 // reply to EXEC.
 func (tx *transaction) sendWatched(whole *request, parts []*txPart, replied func(p *txPart, reply []byte)) {
 	l, kept := parts[0].b.l, *tx
-	kept.frames = bytes.Clone(tx.frames)
+	kept.frames, kept.watched = bytes.Clone(tx.frames), true
 	for _, c := range tx.commands { // no slot may migrate between the parts
 		if c.slot != noSlot && !slices.Contains(whole.slots, uint16(c.slot)) {
 			l.enter(whole, c.slot)
@@ -127,6 +129,22 @@ func (tx *transaction) sendPart(whole *request, p *txPart, replied func(p *txPar
 		replied(p, reply)
 		l.freeRequest(q)
 	})
+	if s := tx.owner; s.tracking != nil {
+		tx.trackPart(q, p)
+	}
+}
+
+// trackPart tracks the keys that a part reads. The tracker knows only the session's database and its shared connections.
+func (tx *transaction) trackPart(q *request, p *txPart) {
+	s, srv := tx.owner, p.b.srv
+	var keys []string
+	for _, i := range p.commands {
+		r := tx.request(i)
+		if keys = append(keys, s.tracking.keysOf(r.Cmd, r.Args, r.Keys)...); r.DB != s.db || p.b.key != s.poolKey() || tx.watched {
+			srv = nil
+		}
+	}
+	s.l.tracker.track(s, q, srv, keys)
 }
 
 // txJoin merges the replies to the pieces of one command.

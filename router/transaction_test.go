@@ -41,7 +41,7 @@ func TestTransactionsMatchRedis(t *testing.T) {
 // TestUnsupportedCommandAbortsTransaction checks the error for each command that cannot be queued (COMMANDS T4).
 func TestUnsupportedCommandAbortsTransaction(t *testing.T) {
 	t.Parallel()
-	r, _ := newCluster(t, 2, Config{})
+	r, _ := newCluster(t, 2, Config{}, "transactions", "one-slot")
 	one, two := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
 	w := dialWire(t, r)
 	for _, c := range []struct{ line, want string }{

@@ -2,6 +2,7 @@ package router
 
 import (
 	"bytes"
+	"slices"
 	"time"
 
 	"codis/raftstore/topology"
@@ -22,10 +23,11 @@ type watch struct {
 	keys int
 	// first is the first watched key. It represents all of them when recording which keys are used together.
 	first affinity.Key
-	// names is nil unless the watch can be parked, and parked is nil unless it is.
-	names  *watchedNames
+	// names is nil if the keys are too many to keep, or rules do not change automatically.
+	names *watchedNames
+	// parked is non-nil while the session waits for a rule.
 	parked *parked
-	// layout is the layout at the first WATCH. If it changes, EXEC returns nil.
+	// layout is the last layout under which the keys were known to be in slot.
 	layout routing.Layout
 	// stamp is the table's topology.Stamps value at the first WATCH, used to detect later migrations.
 	stamp uint64
@@ -49,12 +51,31 @@ func (w *watch) moved() bool {
 	return stamps.Slots[w.slot] > w.stamp
 }
 
-// watchedSlot returns the slot of the watched keys, or noSlot if there are none or the layout has changed.
+// watched returns the watched keys, or the first if their names were not kept.
+func (w *watch) watched() (keys []affinity.Key) {
+	if w.names == nil {
+		return []affinity.Key{w.first}
+	}
+	for _, name := range w.names.keys {
+		keys = append(keys, affinity.Key{DB: w.names.db, Name: name})
+	}
+	return keys
+}
+
+// watchedSlot returns the slot of the watched keys, or noSlot if there are none or a new layout may have moved them.
 func (t *txState) watchedSlot(l *loop) int {
-	if t.watch == nil || t.watch.layout != l.table.Layout {
+	w := t.watch
+	if w == nil {
 		return noSlot
 	}
-	return t.watch.slot
+	if next := l.table.Layout; w.layout != next {
+		moves := func(key []byte) bool { return next.Placement.Slot(w.names.db, key) != w.slot }
+		if w.names == nil || w.layout.OneGroup != next.OneGroup || slices.ContainsFunc(w.names.keys, moves) {
+			return noSlot
+		}
+		w.layout = next
+	}
+	return w.slot
 }
 
 // watchKeys handles WATCH.
@@ -75,7 +96,7 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 	}
 	if watched := t.watchedSlot(l); err == nil && watched != noSlot {
 		if slot = affinity.Join(watched, slot); slot == everySlot {
-			err = l.locator.span(s, affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys([]affinity.Key{t.watch.first})}, errCrossSlot)
+			err = l.locator.span(s, affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(t.watch.watched())}, errCrossSlot)
 		}
 	}
 	if err != nil {

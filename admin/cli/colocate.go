@@ -28,6 +28,7 @@ func ruleTable(rules []admin.Rule) [][]string {
 		for _, p := range r.Prefixes {
 			prefixes = append(prefixes, strconv.Quote(p))
 		}
+		slot := map[string]string{"object": "by ID before " + string(r.Separator), "split": "split"}[r.Kind]
 		if r.Job != nil {
 			r.State += fmt.Sprintf(" (job %d)", *r.Job)
 		}
@@ -35,7 +36,7 @@ func ruleTable(rules []admin.Rule) [][]string {
 		if r.Automatic {
 			origin = strings.TrimSuffix(fmt.Sprintf("automatic: %s from %s", r.Command, r.Client), " from ")
 		}
-		table = append(table, []string{r.Name, cmp.Or(optional(r.DB), "all"), fmt.Sprint(r.Slot), optional(r.Group), r.State,
+		table = append(table, []string{r.Name, cmp.Or(optional(r.DB), "all"), cmp.Or(slot, fmt.Sprint(r.Slot)), optional(r.Group), r.State,
 			optional(r.Keys), size(r.Bytes), strings.Join(prefixes, " "), origin})
 	}
 	return table
@@ -52,7 +53,11 @@ func (s *session) printRuleChanged(c admin.RuleChanged) (err error) {
 	if !c.Ready {
 		outlook = "The job cannot start while a check fails."
 	}
-	return errors.Join(err, s.printLines(fmt.Sprintf("Rule: %d keys, %s, in slot %d of group %d", c.Keys, size(&c.Bytes), c.Slot, c.Group), outlook))
+	place := fmt.Sprintf("in slot %d of group %d", c.Slot, c.Group)
+	if c.Sharded {
+		place = "in all groups"
+	}
+	return errors.Join(err, s.printLines(fmt.Sprintf("Rule: %d keys, %s, %s", c.Keys, size(&c.Bytes), place), outlook))
 }
 
 // printSuggestions writes each reason, followed by its commands.

@@ -67,7 +67,9 @@ func (a *advisor) transaction(client string, r *affinity.Request, slot int) {
 		delete(a.open, client)
 	case t.multi || name == "watch":
 		t.slot = affinity.Join(t.slot, slot)
-		t.Add(r)
+		if t.Add(r); !t.multi {
+			t.Watch()
+		}
 	}
 }
 
@@ -78,10 +80,10 @@ func (a *advisor) endScript() {
 	a.script = nil
 }
 
-// commands returns the suggestions for a cluster without rules.
+// commands returns the suggestions for a new cluster without rules.
 func (a *advisor) commands() (commands []string) {
 	a.endScript()
-	for _, s := range affinity.Suggest(topology.NewState(), a.record) {
+	for _, s := range affinity.Suggest(&topology.State{Format: topology.StateFormat}, a.record) {
 		commands = append(commands, s.Commands...)
 	}
 	return commands

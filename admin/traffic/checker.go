@@ -14,7 +14,7 @@ import (
 const (
 	whyUnknown     = "unknown command; it works if the servers have it, see codis docs modules"
 	whySlots       = "keys in different slots: use a common hash tag, as in {user1}:a and {user1}:b"
-	whyTransaction = "in a transaction that spans slots: use a common hash tag, or CODIS.CONFIG SET transactions split"
+	whyTransaction = "in a transaction that spans slots: use a common hash tag, or a co-location rule"
 	whyScript      = "the script accesses undeclared keys in another slot"
 )
 
@@ -35,18 +35,22 @@ type checker struct {
 
 // client is the state of a client that has sent MULTI or WATCH.
 type client struct {
+	affinity.Transaction
 	slot          int
 	multi, failed bool
+	// spans is the command that has left the slot, while it is unknown whether the transaction is a batch.
+	spans [][]byte
 }
 
-// check returns the name of the failing command and the reason. The reason is empty if the call would succeed.
-func (j *checker) check(c call) (name, why string) {
+// check returns the name of the failing command and the reason. The reason is empty if the call would succeed. An EXEC is replaced
+// with the command that makes it fail.
+func (j *checker) check(c *call) (name, why string) {
 	row := command.Lookup(c.args[0])
 	if row != nil {
 		row = row.Resolve(c.args)
 	}
 	if c.client == fromScript {
-		return j.inScript(row, c)
+		return j.inScript(row, *c)
 	}
 	if row == nil {
 		return strings.ToUpper(string(c.args[0])), whyUnknown
@@ -55,16 +59,18 @@ func (j *checker) check(c call) (name, why string) {
 	if !row.Supported() {
 		return name, strings.TrimPrefix(row.Text, "ERR ")
 	}
-	slot, why := slotOf(row, c)
+	slot, why := slotOf(row, *c)
 	r := affinity.Parse(nil, c.db, c.args)
 	if r != nil && row.RunsScript() {
 		j.script.name, j.script.run, j.script.failed = name, affinity.NewScriptRun(nil, r), why != ""
 	}
 	if r != nil && row.Policy == command.PolicySplit {
-		slot = r.Slot(nil) // commands in a transaction are not split by default
+		slot = r.Slot(nil) // it is split only in a batch
 	}
-	if why == "" {
-		why = j.transaction(row, c.client, slot)
+	if open := j.clients[c.client]; why == "" {
+		if why = j.transaction(row, r, c.client, slot); why != "" && row.Name == "exec" {
+			name, c.args = strings.ToUpper(string(open.spans[0])), open.spans
+		}
 	}
 	return name, why
 }
@@ -81,8 +87,8 @@ func (j *checker) inScript(row *command.Command, c call) (name, why string) {
 	return j.script.name, whyScript
 }
 
-// transaction checks a command against the slot of its client's open transaction.
-func (j *checker) transaction(row *command.Command, from string, slot int) (why string) {
+// transaction checks a command against the slot of its client's open transaction, unless that is a batch. r may be nil.
+func (j *checker) transaction(row *command.Command, r *affinity.Request, from string, slot int) (why string) {
 	if from == "" {
 		return ""
 	}
@@ -93,18 +99,25 @@ func (j *checker) transaction(row *command.Command, from string, slot int) (why 
 			now = &client{slot: noSlot}
 			j.clients[from] = now
 		}
-		now.multi = row.Name == "multi"
+		if now.multi = row.Name == "multi"; !now.multi {
+			now.Watch()
+		}
 	case "exec", "discard", "unwatch", "reset":
-		delete(j.clients, from)
+		if delete(j.clients, from); row.Name == "exec" && now != nil && now.spans != nil && !now.failed && now.Use().Kind != topology.AffinityBatch {
+			return whyTransaction
+		}
 		return ""
 	}
-	if now == nil || slot == noSlot || !now.multi && row.Name != "watch" {
+	if now == nil || r == nil || !now.multi && row.Name != "watch" {
 		return ""
 	}
-	if now.slot == noSlot {
-		now.slot = slot
+	now.Add(r)
+	if now.slot = affinity.Join(now.slot, slot); now.slot == affinity.SeveralSlots && now.spans == nil {
+		for _, arg := range r.Args {
+			now.spans = append(now.spans, bytes.Clone(arg))
+		}
 	}
-	if now.slot == slot && slot != affinity.SeveralSlots || now.failed {
+	if now.spans == nil || now.failed || now.MayBeBatch() {
 		return ""
 	}
 	now.failed = true // report each transaction only once

@@ -99,7 +99,7 @@ func Check(in io.Reader) (*Report, error) {
 			r.Commands++
 		}
 		a.observe(c)
-		if command, why := j.check(c); why != "" {
+		if command, why := j.check(&c); why != "" {
 			r.add(failure{command, why}, c.args)
 		}
 	})
@@ -151,7 +151,7 @@ func (r *Report) Print(w io.Writer) error {
 		fmt.Fprintf(table, "%d\t%s\t%s\t%s\n", r.failures[f].count, usertext.Terminal(f.command), usertext.Terminal(f.why), r.failures[f].example)
 	}
 	if len(r.Suggested) > 0 {
-		fmt.Fprintf(table, "\nCross-slot commands fail only without their co-location rules, which the setting colocate auto adds on first use. To add them beforehand, run:\n\n%s\n", strings.Join(r.Suggested, "\n"))
+		fmt.Fprintf(table, "\nCross-slot commands fail only without their co-location rules, which are added on first use. With the setting colocate suggest, run:\n\n%s\n", strings.Join(r.Suggested, "\n"))
 	}
 	return table.Flush()
 }

@@ -8,6 +8,7 @@ package keyindex
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 
 	"codis/migrate/fence"
@@ -29,6 +30,10 @@ type Config struct {
 	Slots Slots
 	// Placement maps keys to slots. It cannot change while slots migrate.
 	Placement *topology.Placement
+	// Classify, if set, replaces Placement. It returns a negative number for keys that are never listed.
+	Classify func(db int, key []byte) int
+	// DB, if not nil, is the only database that has keys to list.
+	DB *int
 	// Dir holds the temporary file. The default is the system's temporary directory.
 	Dir string
 }
@@ -65,6 +70,9 @@ var (
 
 // Open starts reading the source's replication stream. The first listing scans the source.
 func Open(ctx context.Context, cfg Config) (*Index, error) {
+	if cfg.Classify == nil {
+		cfg.Classify = cfg.Placement.Slot
+	}
 	x := &Index{cfg: cfg, file: newSpool(cfg.Dir), scanning: make(chan struct{}, 1), credit: baseCredit}
 	var err error
 	if x.follower, err = stream.Follow(ctx, cfg.Source, stream.Handler{Written: x.recordWrite, Flushed: ignoreFlush}); err != nil {
@@ -76,7 +84,8 @@ func Open(ctx context.Context, cfg Config) (*Index, error) {
 		x.Close()
 		return nil, err
 	}
-	x.replID, x.databases = info["master_replid"], pipeline.Databases(info)
+	x.replID = info["master_replid"]
+	x.databases = slices.DeleteFunc(pipeline.Databases(info), func(db pipeline.Database) bool { return cfg.DB != nil && *cfg.DB != db.Number })
 	return x, nil
 }
 
@@ -108,12 +117,18 @@ func (x *Index) info(ctx context.Context) (resp.Info, error) {
 // ignoreFlush keeps the index, because listers may name deleted keys.
 func ignoreFlush(int) {}
 
+// slotOf returns the slot of a key, and whether the key may be listed.
+func (x *Index) slotOf(db int, key []byte) (slot int, ok bool) {
+	slot = x.cfg.Classify(db, key)
+	return slot, slot >= 0 && x.cfg.Slots[slot] && !fence.IsReserved(key)
+}
+
 func (x *Index) recordWrite(w stream.Write) {
 	if w.Command == "del" || w.Command == "unlink" { // listers may name deleted keys
 		return
 	}
-	slot := x.cfg.Placement.Slot(w.DB, w.Key)
-	if !x.cfg.Slots[slot] || fence.IsReserved(w.Key) {
+	slot, ok := x.slotOf(w.DB, w.Key)
+	if !ok {
 		return
 	}
 	x.mu.Lock()
@@ -154,6 +169,16 @@ func (x *Index) sync(ctx context.Context) (resp.Info, error) {
 // Keys lists the keys of some slots, over a connection to the source.
 func (x *Index) Keys(slots *Slots) mover.Lister { return x.lister(slots, (*listing).all) }
 
+// Scan completes the scan of the source, so that no listing has to wait for it.
+func (x *Index) Scan(ctx context.Context) error {
+	c, err := pipeline.Dial(ctx, x.cfg.Source)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return (&listing{x: x, slots: new(Slots), conn: c}).all(ctx)
+}
+
 // Copies returns a Lister for use on another server. It yields the keys that were listed by Index.Keys or written on the source.
 func (x *Index) Copies(slots *Slots) mover.Lister { return x.lister(slots, (*listing).recorded) }
 
@@ -168,7 +193,10 @@ func (x *Index) lister(slots *Slots, walk func(*listing, context.Context) error)
 			err = walk(l, ctx)
 		}
 		if broken := x.Err(); broken != nil && (err == nil || errors.Is(err, broken)) {
-			return mover.Scan(mover.InSlots(x.cfg.Placement, slots))(ctx, c, visit)
+			return mover.Scan(func(db int, key []byte) bool {
+				slot := x.cfg.Classify(db, key)
+				return slot >= 0 && slots[slot]
+			})(ctx, c, visit)
 		}
 		return err
 	}

@@ -3,7 +3,6 @@ package keyindex
 import (
 	"context"
 
-	"codis/migrate/fence"
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
 	"codis/router/resp"
@@ -68,7 +67,7 @@ func (l *listing) scanPage(ctx context.Context) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, key := range keys {
-		if slot := x.cfg.Placement.Slot(db, key); x.cfg.Slots[slot] && !fence.IsReserved(key) {
+		if slot, ok := x.slotOf(db, key); ok {
 			name := resp.AppendBulk(make([]byte, 0, len(key)+10), key)
 			x.file.add(&x.scanned[slot], db, name)
 			x.credit += creditFactor * int64(len(name))

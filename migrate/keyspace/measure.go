@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -30,6 +32,14 @@ type Survey struct {
 	Until time.Time
 	// Biggest is the number of largest keys to report. It requires Memory.
 	Biggest int
+	// DB, if not nil, limits the survey to one database. Keys, if not nil, lists the keys to measure there, instead of a scan.
+	DB   *int
+	Keys []string
+}
+
+// ForRule returns a Survey of the keys of a co-location rule. It counts those for which classify is not negative.
+func ForRule(t redis.Target, r topology.Rule, classify func(db int, key []byte) int) Survey {
+	return Survey{Target: t, Memory: true, DB: r.DB, Keys: r.Keys(), Classify: classify, Owns: func(class int) bool { return class >= 0 }}
 }
 
 // Matching returns a Survey that measures the count and memory of the keys selected by match.
@@ -80,6 +90,7 @@ func Measure(ctx context.Context, s Survey) (Load, error) {
 	if err != nil {
 		return Load{}, err
 	}
+	maps.DeleteFunc(sizes, func(db int, _ int64) bool { return s.DB != nil && *s.DB != db })
 	var all int64
 	for _, keys := range sizes {
 		all += keys
@@ -111,7 +122,11 @@ func (l *Load) addDatabase(ctx context.Context, c *resp.Client, s Survey, db int
 		return err
 	}
 	seen, before, scale := sample{}, l.Scanned, 1.0
-	for page, err := range Selected(ctx, c.Do) {
+	pages := Selected(ctx, c.Do)
+	if s.Keys != nil {
+		pages = existing(ctx, c, s.Keys)
+	}
+	for page, err := range pages {
 		n := l.Scanned - before
 		if n > 0 && n < keys && (s.MaxKeys > 0 && n >= s.MaxKeys || !s.Until.IsZero() && time.Now().After(s.Until)) {
 			scale = float64(keys) / float64(n)
@@ -130,6 +145,24 @@ func (l *Load) addDatabase(ctx context.Context, c *resp.Client, s Survey, db int
 		sample(l.Slots).add(slot, topology.SlotLoad{Keys: int64(math.Round(float64(one.Keys) * scale)), Bytes: int64(float64(one.Bytes) * scale)})
 	}
 	return nil
+}
+
+// existing yields one page with those of the keys that exist in the selected database.
+func existing(ctx context.Context, c *resp.Client, keys []string) iter.Seq2[Page, error] {
+	return func(yield func(Page, error) bool) {
+		var commands [][]string
+		for _, key := range keys {
+			commands = append(commands, []string{"EXISTS", key})
+		}
+		var page Page
+		replies, err := c.Pipeline(ctx, commands...)
+		for i, r := range replies {
+			if err = cmp.Or(err, r.Err()); r.Int > 0 {
+				page.Keys = append(page.Keys, Key{Name: []byte(keys[i])})
+			}
+		}
+		yield(page, err)
+	}
 }
 
 func (s sample) add(slot int, more topology.SlotLoad) {

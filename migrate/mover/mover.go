@@ -10,6 +10,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"codis/migrate/fence"
@@ -82,6 +83,8 @@ type Config struct {
 	// MayEvict reports whether a server with this maxmemory-policy may be filled to its limit. If it is nil, the target's memory is
 	// not checked.
 	MayEvict func(policy string) bool
+	// SmallFits permits copies on a full target as long as their total IsSmall.
+	SmallFits bool
 	// Events reports whether clients receive keyspace notifications. It may be nil.
 	Events func() bool
 	// Limits returns the current limits.
@@ -118,6 +121,7 @@ type Mover struct {
 	follower *catchup.Source
 	marked   map[int]bool
 	fitted   map[dbKey]bool // see checkRoomForBig
+	needed   atomic.Int64   // see Config.SmallFits
 	lapsed   []page         // see noteLapsed
 
 	replicated *topology.Position // see Replicated

@@ -24,12 +24,21 @@ func (m *Mover) checkRoom(ctx context.Context, target *pipeline.Conn, need int64
 	if err != nil || limit == 0 || m.cfg.MayEvict(info["maxmemory_policy"]) {
 		return err
 	}
+	if m.cfg.SmallFits && IsSmall(m.needed.Add(need), info) {
+		return nil
+	}
 	const reserve = 50 // 1/50 of maxmemory stays free for the target's clients
 	if free := freeMemory(info) - limit/reserve; need > free {
 		return fmt.Errorf("the keys do not fit on %s (maxmemory %s, %s); raise maxmemory, or see the setting migrate-eviction",
 			target.Addr(), bytesize.Format(limit), info["maxmemory_policy"])
 	}
 	return nil
+}
+
+// IsSmall reports whether a server with the given INFO memory takes this many bytes as it would take a client's writes: they are at most
+// 1% of its maxmemory, and it either has room or evicts.
+func IsSmall(bytes int64, info resp.Info) bool {
+	return bytes <= info.Int("maxmemory")/100 && (info["maxmemory_policy"] != "noeviction" || bytes <= freeMemory(info))
 }
 
 // memoryOf estimates the memory that items need on the target, including its input buffer.

@@ -30,7 +30,7 @@ const (
 )
 
 // exclusions lists, for each activity, those that keep it from starting. A restore may replace an interrupted one, and a scale
-// starts its own migrations.
+// starts its own migrations. checkRuleStart has the exceptions for rules.
 var exclusions = [...]struct {
 	refusal string
 	while   []Activity
@@ -54,10 +54,15 @@ func (s *State) CheckStart(a Activity) error {
 func (s *State) checkStart(a Activity) *Error {
 	for _, w := range s.Running() {
 		if slices.Contains(exclusions[a].while, w.Activity) {
-			return &Error{Code: CodeBusy, Message: exclusions[a].refusal + " while " + w.Name + " is in progress", Hint: w.hint}
+			return w.excludes(a)
 		}
 	}
 	return nil
+}
+
+// excludes returns the refusal of an activity that must wait for w.
+func (w Work) excludes(a Activity) *Error {
+	return &Error{Code: CodeBusy, Message: exclusions[a].refusal + " while " + w.Name + " is in progress", Hint: w.hint}
 }
 
 // Work is an activity in progress.
@@ -71,13 +76,15 @@ type Work struct {
 	WaitingFor []string
 	// hint says how to await or end it.
 	hint string
+	// job is the ID of a migration or rule job.
+	job uint64
 }
 
 // Running returns the activities in progress.
 func (s *State) Running() (list []Work) {
 	for _, id := range slices.Sorted(maps.Keys(s.Jobs)) {
 		if j := s.Jobs[id]; !j.State.Finished() {
-			w := Work{Activity: ActivityMigration, Name: fmt.Sprint("job ", id), hint: new(Error).awaitJob(id).Hint}
+			w := Work{Activity: ActivityMigration, Name: fmt.Sprint("job ", id), hint: new(Error).awaitJob(id).Hint, job: id}
 			if j.Rule != "" {
 				w.Activity, w.Name = ActivityRule, fmt.Sprintf("job %d for co-location rule %s", id, j.Rule)
 			}

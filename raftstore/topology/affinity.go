@@ -11,6 +11,8 @@ type Affinity struct {
 	Scripts []string `json:"scripts,omitempty"`
 	// Reach lists the prefixes that the users' key patterns permit for an automatic rule. Nil permits all. It requires state format 8.
 	Reach []string `json:"reach,omitzero"`
+	// Separator is set if the keys of each use belonged to one object, as in a RuleObject. It requires RuleKindsFormat.
+	Separator string `json:"separator,omitempty"`
 }
 
 // AffinityKind classifies how keys were used together.
@@ -46,6 +48,9 @@ type AffinitiesSet struct {
 func (AffinitiesSet) typeName() string { return "affinities-set" }
 
 func (b AffinitiesSet) since() Format {
+	if slices.ContainsFunc(b.Affinities, func(a Affinity) bool { return a.Separator != "" }) {
+		return RuleKindsFormat
+	}
 	if slices.ContainsFunc(b.Affinities, func(a Affinity) bool { return a.Reach != nil }) {
 		return AutoRulesFormat
 	}

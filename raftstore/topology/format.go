@@ -14,6 +14,7 @@ import (
 //	6  diverged replicas, rollbacks, heartbeat key, Protection, co-location rules, managed servers, backups
 //	7  data identity, kept copies, relocation of managed servers, widening and usage tracking of rules, secret rotation, sites, restores
 //	8  the journal, successors, credentials that a recovery has brought back, automatic co-location rules, reusable tokens
+//	9  rules for objects, exact keys and split transactions, concurrent rule jobs, batch transactions, checked scripts
 //
 // A command newer than oldestFormat has a since method, and a newer setting has a Since field. New fields are omitted from JSON
 // while zero. The effect of an existing command may change only for states that older formats cannot represent.
@@ -21,7 +22,7 @@ type Format int
 
 const (
 	// StateFormat is the newest format that this version supports.
-	StateFormat Format = 8
+	StateFormat Format = 9
 	// oldestFormat is the oldest format that this version supports.
 	oldestFormat Format = 4
 )
@@ -86,6 +87,9 @@ func (b FormatRaise) apply(s *State, _ Command, _ uint64) *Error {
 	}
 	if s.Format < AutoRulesFormat && b.Format >= AutoRulesFormat {
 		s.Settings["colocate"] = "suggest" // an upgrade does not start to move keys
+	}
+	if s.Format < RuleKindsFormat && b.Format >= RuleKindsFormat {
+		s.Settings = s.Settings.WithFormerDefaults()
 	}
 	s.Format = b.Format
 	return nil

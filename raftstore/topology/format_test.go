@@ -46,7 +46,11 @@ func vocabulary() []string {
 	}
 	walk("state", reflect.TypeFor[State](), 4)
 	for _, d := range Definitions() {
-		lines = append(lines, fmt.Sprintf("setting %s: %s %s %d %d", d.Name, d.Kind, strings.Join(d.Choices, "|"), d.Min, d.Max))
+		choices := slices.Clone(d.Choices)
+		if d.FormerDefault != "" { // the default is a later addition
+			choices, lines = slices.DeleteFunc(choices, func(c string) bool { return c == d.Default }), append(lines, "value "+d.Name+" "+d.Default)
+		}
+		lines = append(lines, fmt.Sprintf("setting %s: %s %s %d %d", d.Name, d.Kind, strings.Join(choices, "|"), d.Min, d.Max))
 	}
 	slices.Sort(lines)
 	return slices.Compact(lines)
@@ -95,6 +99,10 @@ func missingVersionGate(line string, format Format) string {
 		name, _, _ := strings.Cut(rest, ":")
 		if d, _ := FindSetting(name); d.Since <= format {
 			return fmt.Sprintf("so its row must have Since: %d", format+1)
+		}
+	case "value":
+		if name, value, _ := strings.Cut(rest, " "); (SettingSet{name, value}).since() <= format {
+			return fmt.Sprintf("so SettingSet.since must be %d for it", format+1)
 		}
 	case "command":
 		typeName, path, _ := strings.Cut(rest, ".")

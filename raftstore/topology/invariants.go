@@ -139,8 +139,14 @@ func (s *State) checkHistory(bad func(string, ...any)) {
 // checkRanges verifies the slot ranges of all jobs and batches.
 func (s *State) checkRanges(bad func(string, ...any)) {
 	for id, j := range s.Jobs {
-		if err := checkMoves(j.Moves); err != nil && (j.Rule == "" || len(j.Moves) > 0) {
-			bad("job %d: %w", id, err)
+		plans := [][]SlotMove{j.Moves}
+		if j.Rule != "" { // its moves may repeat a slot
+			plans = slices.Collect(slices.Chunk(j.Moves, 1))
+		}
+		for _, moves := range plans {
+			if err := checkMoves(moves); err != nil {
+				bad("job %d: %w", id, err)
+			}
 		}
 		if len(j.Back) > 0 {
 			if err := checkMoves(j.Back); err != nil {
@@ -198,7 +204,7 @@ func (j Job) checkSelf(bad func(string, ...any)) {
 	if j.Options.KeysPerSecond < 0 || j.Options.BytesPerSecond < 0 {
 		bad("job %d has options %+v", j.ID, j.Options)
 	}
-	if err := j.Progress.check(); err != nil || j.Progress.SlotsTotal != countSlots(j.Moves) {
+	if err := j.Progress.check(); err != nil || j.Progress.SlotsTotal != countSlots(j.Moves) && (j.Rule == "" || !j.State.Finished()) {
 		bad("job %d has progress %+v", j.ID, j.Progress)
 	}
 	if len(j.Back) > 0 && j.State != JobCancelling {

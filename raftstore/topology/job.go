@@ -38,6 +38,8 @@ type Job struct {
 	// Rule names the co-location rule that the job adds or deletes, if any. Such a job moves keys, but no slot changes owner; see
 	// rule_jobs.go.
 	Rule string `json:"rule,omitempty"`
+	// Quiet is set if the history does not record that the job is done.
+	Quiet bool `json:"quiet,omitempty"`
 	// Back lists the slots that a new job will migrate back once this cancelled job finishes; see JobSetState.
 	Back    []SlotMove `json:"back,omitempty"`
 	Options JobOptions `json:"options"`
@@ -134,10 +136,12 @@ func (s *State) Pending(j Job) []SlotMove {
 	if j.State.Finished() {
 		return nil
 	}
-	busy := j.inBatches()
 	if j.Rule != "" {
-		return slices.DeleteFunc(s.ruleMoves(j), func(m SlotMove) bool { return busy[m.Start] })
+		return slices.DeleteFunc(s.ruleMoves(j), func(m SlotMove) bool {
+			return slices.ContainsFunc(j.Batches, func(b Batch) bool { return slices.Contains(b.Ranges, m) })
+		})
 	}
+	busy := j.inBatches()
 	var pending []SlotMove
 	for _, m := range j.Moves {
 		for i := m.Start; i <= m.End; i++ {

@@ -31,6 +31,30 @@ type Former struct {
 	// Rules holds the rules that were changed or deleted, and Added the names of the new ones.
 	Rules []Rule   `json:"rules,omitempty"`
 	Added []string `json:"added,omitempty"`
+	// Toggled replaces an entry in Rules if the change was one cutover of a rule job.
+	Toggled *Toggled `json:"toggled,omitempty"`
+}
+
+// Toggled names a pair of groups for which a rule has come into effect, or has ceased to be.
+type Toggled struct {
+	Rule string    `json:"rule"`
+	Pair GroupPair `json:"pair"`
+}
+
+// toggledPair returns the one pair by which two otherwise equal rules differ. A RulePin has none, because older formats store it whole.
+func toggledPair(a, b Rule) (pair GroupPair, ok bool) {
+	if len(a.Except)+len(a.ExceptPairs) < len(b.Except)+len(b.ExceptPairs) {
+		a, b = b, a
+	}
+	pairs := slices.Clone(a.ExceptPairs)
+	for _, group := range a.Except {
+		pairs = append(pairs, GroupPair{group})
+	}
+	at := slices.IndexFunc(pairs, func(p GroupPair) bool { return !b.exceptsPair(p) })
+	if at < 0 || a.Kind == RulePin {
+		return pair, false
+	}
+	return pairs[at], a.toggled(pairs[at]).equal(b)
 }
 
 // FormerSlots is a range of slots and its former owner, with that group's Group.Created.
@@ -42,7 +66,7 @@ type FormerSlots struct {
 func (f Former) weight() int {
 	n := 1 + len(f.Slots) + len(f.Added)
 	for _, r := range f.Rules {
-		n += 1 + len(r.Prefixes) + len(r.Except)/8 + len(r.Replaces)
+		n += 1 + len(r.Prefixes) + (len(r.Except)+len(r.ExceptPairs))/8 + len(r.Replaces)
 	}
 	return n
 }
@@ -72,7 +96,10 @@ func (s *State) remember(before *State, at int64) {
 	}
 	if !s.SameRules(before) {
 		for _, r := range before.Rules {
-			if now, exists := s.Rule(r.Name); !exists || !now.equal(r) {
+			now, exists := s.Rule(r.Name)
+			if pair, ok := toggledPair(r, now); ok {
+				f.Toggled = &Toggled{r.Name, pair}
+			} else if !exists || !now.equal(r) {
 				f.Rules = append(f.Rules, r)
 			}
 		}
@@ -82,7 +109,7 @@ func (s *State) remember(before *State, at int64) {
 			}
 		}
 	}
-	switch changed := f.weight() > 1; {
+	switch changed := f.weight() > 1 || f.Toggled != nil; {
 	case before.Format < JournalFormat, changed && before.Unassigned() == SlotCount:
 		s.Journal.Since, s.Journal.Past = f.At, nil
 	case changed:
@@ -122,6 +149,11 @@ func (s *State) At(at int64) *State {
 		then.Rules = append(slices.DeleteFunc(slices.Clone(then.Rules), func(r Rule) bool {
 			return slices.Contains(f.Added, r.Name) || slices.ContainsFunc(f.Rules, func(was Rule) bool { return was.Name == r.Name })
 		}), f.Rules...)
+		for i, r := range then.Rules {
+			if f.Toggled != nil && f.Toggled.Rule == r.Name {
+				then.Rules[i] = r.toggled(f.Toggled.Pair)
+			}
+		}
 	}
 	then.Rules = slices.SortedFunc(slices.Values(then.Rules), func(a, b Rule) int { return cmp.Compare(a.Name, b.Name) })
 	for i, slot := range then.Slots {

@@ -35,19 +35,19 @@ func (s *State) begin(job uint64, b Batch) *Error {
 	if err := checkMoves(b.Ranges); err != nil {
 		return err
 	}
-	if rule, ok := s.RuleJob(); ok && rule.ID != j.ID {
+	if rule, ok := s.RuleJob(); ok && rule.ID != j.ID && j.Rule == "" {
 		return refuse(CodeStale, "job %d must wait for job %d", j.ID, rule.ID)
 	}
-	if j.Rule != "" && (len(j.Batches) > 0 || b.Phase != BatchCopying || !j.coversPeer(b)) {
+	if j.Rule != "" && (slices.ContainsFunc(j.Batches, b.sharesGroup) || b.Phase != BatchCopying || !j.coversPeer(b)) {
 		return refuse(CodeStale, "job %d copies one whole group at a time", j.ID)
 	}
-	var next [SlotCount][2]int // source and target of the job's pending slots
+	first := b.Ranges[0]
+	var pending [SlotCount]bool // between the batch's groups
 	for _, m := range s.Pending(j) {
-		for i := m.Start; i <= m.End; i++ {
-			next[i] = [2]int{m.From, m.To}
+		for i := m.Start; i <= m.End && m.From == first.From && m.To == first.To; i++ {
+			pending[i] = true
 		}
 	}
-	first := b.Ranges[0]
 	if err := s.promotedSince(first, b.Epoch); err != nil {
 		return err
 	}
@@ -56,7 +56,7 @@ func (s *State) begin(job uint64, b Batch) *Error {
 			return refuse(CodeBadArg, "a batch must have one source and one target, got %s and %s", first, m)
 		}
 		for i := m.Start; i <= m.End; i++ {
-			if next[i] != [2]int{m.From, m.To} {
+			if !pending[i] {
 				return refuse(CodeStale, "slot %d from group %d to group %d is not pending in job %d", i, m.From, m.To, j.ID)
 			}
 		}
@@ -96,6 +96,11 @@ func (b SlotsCut) apply(s *State, _ Command, _ uint64) *Error {
 	}
 	if err := s.promotedSince(j.Batches[at].Ranges[0], b.Epoch); err != nil {
 		return err
+	}
+	for _, i := range s.PausedBy(j, j.Batches[at]) {
+		if other := s.Slots[i].Job; j.Rule != "" && other != 0 {
+			return refuse(CodeBusy, "job %d has paused slot %d", other, i)
+		}
 	}
 	s.hold(j.ID, j.Batches[at])
 	s.Jobs[j.ID] = j.withPhase(at, BatchHolding)
@@ -145,6 +150,9 @@ func (b SlotsSwitch) since() Format {
 
 func (b SlotsSwitch) describe(s *State) string {
 	batch, _ := s.Jobs[b.Job].Batch(b.Epoch)
+	if r, _ := s.Rule(s.Jobs[b.Job].Rule); r.Kind != RulePin { // these would flood the history
+		return ""
+	}
 	if rule := s.Jobs[b.Job].Rule; rule != "" {
 		from, to := batch.Pair()
 		return fmt.Sprintf("moved: keys of rule %s from group %d to group %d (job %d)", rule, from, to, b.Job)
@@ -218,7 +226,7 @@ func (b SlotsCleaned) typeName() string { return "slots-cleaned" }
 
 func (b SlotsCleaned) describe(s *State) string {
 	j := s.Jobs[b.Job]
-	if !j.State.Finished() {
+	if !j.State.Finished() || j.Quiet && j.State == JobDone {
 		return ""
 	}
 	text := fmt.Sprintf("job %d is %s", b.Job, j.State)
@@ -275,7 +283,9 @@ func (s *State) batch(job, epoch uint64, phases ...BatchPhase) (Job, int, *Error
 // serve assigns the batch's paused slots to group and resumes their requests.
 func (s *State) serve(j Job, b Batch, group int) {
 	for _, i := range s.PausedBy(j, b) {
-		s.Slots[i] = Slot{Phase: PhaseServing, Group: group}
+		if j.Rule == "" || s.Slots[i].Epoch == b.Epoch { // the job of another rule may have paused the slot
+			s.Slots[i] = Slot{Phase: PhaseServing, Group: group}
+		}
 	}
 }
 

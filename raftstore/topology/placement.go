@@ -4,50 +4,22 @@ import (
 	"bytes"
 	"cmp"
 	"slices"
+	"strings"
 )
-
-// Rule is a co-location rule: all keys that it matches share one slot.
-type Rule struct {
-	Name string `json:"name"`
-	// DB limits the rule to one database; nil means all. Without Prefixes, the rule matches the whole database and
-	// takes precedence over prefix rules.
-	DB *int `json:"db,omitempty"`
-	// Prefixes are compared with a key's hash tag, or with the whole key if it has none. So a rule never separates keys
-	// that share a tag. Within a database, no prefix of any rule starts with another. See also Exact.
-	Prefixes []string `json:"prefixes,omitempty"`
-	Slot     int      `json:"slot"`
-	// Except lists the groups for which the rule is not in effect, while a job adds or deletes it. A key that would belong to one
-	// of these groups without the rule stays there.
-	Except []int `json:"except,omitempty"`
-	// Replaces lists the narrower rules that a running job is merging into this one. They still apply to the keys that Except
-	// excludes.
-	Replaces []FormerRule `json:"replaces,omitempty"`
-	// Auto is nil for an operator's rule.
-	Auto *Automatic `json:"auto,omitempty"`
-}
-
-// FormerRule is a Rule that is being replaced, or has been deleted.
-type FormerRule struct {
-	Name     string     `json:"name"`
-	DB       *int       `json:"db,omitempty"`
-	Prefixes []string   `json:"prefixes"`
-	Slot     int        `json:"slot"`
-	Auto     *Automatic `json:"auto,omitempty"`
-}
-
-func (r Rule) former() (rules []Rule) {
-	for _, f := range r.Replaces {
-		rules = append(rules, Rule{Name: f.Name, DB: f.DB, Prefixes: f.Prefixes, Slot: f.Slot, Auto: f.Auto})
-	}
-	return rules
-}
 
 // Placement maps keys to slots. It is immutable, and nil is the placement without rules.
 type Placement struct {
+	objects, exact, pins, splits layer
+	// hasExact is set for the slots that a key in the layer exact has without it. Other keys need no search of that layer.
+	hasExact [SlotCount]bool
+	// residents holds, by slot, the complete or replaced rules whose keys are all in that slot.
+	residents map[int][]*Rule
+}
+
+// layer holds the rules of one kind.
+type layer struct {
 	everywhere prefixTable
 	databases  []databaseRules
-	// replaced holds the rules of Rule.Replaces.
-	replaced *Placement
 }
 
 type databaseRules struct {
@@ -57,7 +29,10 @@ type databaseRules struct {
 
 type placedRule struct {
 	*Rule
-	except *[SlotCount]bool
+	// owners holds the group of each slot, and is nil unless the rule is partial.
+	owners *[SlotCount]int
+	// replaced holds the rules of Rule.Replaces.
+	replaced *Placement
 }
 
 // prefixTable is sorted by prefix.
@@ -75,39 +50,87 @@ func (s *State) compile(rules []Rule) *Placement {
 	if len(rules) == 0 {
 		return nil
 	}
-	p := &Placement{}
+	p := &Placement{residents: map[int][]*Rule{}}
+	layers := map[RuleKind]*layer{RuleObject: &p.objects, RuleExact: &p.exact, RulePin: &p.pins, RuleSplit: &p.splits}
 	for i := range rules {
-		r := &placedRule{Rule: &rules[i]}
-		p.replaced = cmp.Or(p.replaced, s.compile(r.former()))
-		if len(r.Except) > 0 {
-			r.except = new([SlotCount]bool)
+		r := &placedRule{Rule: &rules[i], replaced: s.compile(rules[i].former())}
+		if r.Partial() {
+			r.owners = new([SlotCount]int)
 			for slot := range s.Slots {
-				r.except[slot] = slices.Contains(r.Except, s.Slots[slot].Group)
+				r.owners[slot] = s.Slots[slot].Group
 			}
 		}
-		p.add(r)
+		layers[r.Kind].add(r)
+		p.addResidents(r)
 	}
-	p.everywhere.sort()
-	for _, db := range p.databases {
-		db.prefixes.sort()
+	for _, l := range layers {
+		l.everywhere = l.everywhere.sorted()
+		for i, db := range l.databases {
+			l.databases[i].prefixes = db.prefixes.sorted()
+		}
+	}
+	for _, r := range rules {
+		for _, name := range r.Keys() {
+			slot, _ := p.locateObject(*r.DB, []byte(name))
+			p.hasExact[slot] = true
+		}
 	}
 	return p
 }
 
-func (p *Placement) add(r *placedRule) {
-	table := &p.everywhere
-	if r.DB != nil {
-		for len(p.databases) <= *r.DB {
-			p.databases = append(p.databases, databaseRules{})
+func (p *Placement) addResidents(r *placedRule) {
+	switch {
+	case !r.HasSlot():
+	case !r.Partial():
+		p.residents[r.Slot] = append(p.residents[r.Slot], r.Rule)
+	default: // the keys of a replaced rule switch together
+		for _, f := range r.former() {
+			slot := f.Slot
+			if !r.excepts(f.Slot, r.Slot) {
+				slot = r.Slot
+			}
+			p.residents[slot] = append(p.residents[slot], &f)
 		}
-		db := &p.databases[*r.DB]
+	}
+}
+
+func (l *layer) add(r *placedRule) {
+	table := &l.everywhere
+	if r.DB != nil {
+		for len(l.databases) <= *r.DB {
+			l.databases = append(l.databases, databaseRules{})
+		}
+		db := &l.databases[*r.DB]
 		if table = &db.prefixes; len(r.Prefixes) == 0 {
 			db.whole = r
 		}
 	}
-	for _, prefix := range r.Prefixes {
+	for _, prefix := range r.Literals() {
 		*table = append(*table, prefixEntry{prefix, r})
 	}
+}
+
+// find returns the prefix that matches a hash tag, or nil.
+func (l *layer) find(db int, tag []byte) *prefixEntry {
+	if len(l.everywhere) > 0 {
+		if e := l.everywhere.find(tag); e != nil {
+			return e
+		}
+	}
+	if db < len(l.databases) {
+		return l.databases[db].prefixes.find(tag)
+	}
+	return nil
+}
+
+func (l *layer) empty() bool { return len(l.everywhere)+len(l.databases) == 0 }
+
+// whole returns the rule for a whole database, or nil.
+func (l *layer) whole(db int) *placedRule {
+	if db < len(l.databases) {
+		return l.databases[db].whole
+	}
+	return nil
 }
 
 // Slot returns the slot of a key in a database.
@@ -122,29 +145,108 @@ func (p *Placement) Slot(db int, key []byte) int {
 // Locate is like Slot, and also returns the rule that placed the key, or nil.
 func (p *Placement) Locate(db int, key []byte) (slot int, by *Rule) {
 	tag := HashTag(key)
-	if slot = hashSlot(tag); p == nil {
-		return slot, nil
+	if p == nil {
+		return hashSlot(tag), nil
 	}
-	if p.replaced != nil {
-		slot, by = p.replaced.Locate(db, key)
+	return p.locate(db, key, tag, len(tag) == len(key))
+}
+
+// locate implements Locate. untagged says whether a RuleExact can match the key.
+func (p *Placement) locate(db int, key, tag []byte, untagged bool) (slot int, by *Rule) {
+	if p.objects.empty() {
+		slot = hashSlot(tag)
+	} else {
+		slot, by = p.locateObject(db, tag)
 	}
-	layers := [2]*placedRule{p.everywhere.find(tag)}
-	if db < len(p.databases) {
-		layers = [2]*placedRule{cmp.Or(layers[0], p.databases[db].prefixes.find(tag)), p.databases[db].whole}
-	}
-	for _, r := range layers {
-		if r != nil && (r.except == nil || !r.except[slot]) {
-			slot, by = r.Slot, r.Rule
+	if p.hasExact[slot] && untagged {
+		if e := p.exact.find(db, key); e != nil {
+			slot, by = e.rule.place(db, key, e.rule.Slot, slot, by)
 		}
+	}
+	if p.pins.empty() {
+		return slot, by
+	}
+	if e := p.pins.find(db, tag); e != nil {
+		slot, by = e.rule.place(db, key, e.rule.Slot, slot, by)
+	}
+	if r := p.pins.whole(db); r != nil {
+		slot, by = r.place(db, key, r.Slot, slot, by)
 	}
 	return slot, by
 }
 
-// Covering returns the rule that places all keys whose hash tag starts with prefix, or nil. The prefix may be an exact one.
+// locateObject is like Locate for a hash tag, with only the rules for objects.
+func (p *Placement) locateObject(db int, tag []byte) (slot int, by *Rule) {
+	switch e := p.objects.find(db, tag); {
+	case e == nil:
+		return hashSlot(tag), nil
+	case e.rule.owners == nil:
+		return hashSlot(e.object(tag)), e.rule.Rule
+	default:
+		return e.rule.place(db, tag, hashSlot(e.object(tag)), hashSlot(tag), nil)
+	}
+}
+
+// object truncates a tag after its ID.
+func (e *prefixEntry) object(tag []byte) []byte {
+	if end := bytes.IndexByte(tag[len(e.prefix):], e.rule.Separator[0]); end >= 0 {
+		return tag[:len(e.prefix)+end]
+	}
+	return tag
+}
+
+// place returns home, the slot that the rule gives a key, unless the rule's job has left the key in its slot without the rule.
+func (r *placedRule) place(db int, key []byte, home, slot int, by *Rule) (int, *Rule) {
+	if r.owners == nil {
+		return home, r.Rule
+	}
+	if r.replaced != nil {
+		if formerSlot, former := r.replaced.Locate(db, key); former != nil {
+			slot, by = formerSlot, former
+		}
+	}
+	if r.excepts(slot, home) {
+		return slot, by
+	}
+	return home, r.Rule
+}
+
+// excepts reports whether a partial rule leaves keys in a slot instead of putting them in the slot home.
+func (r *placedRule) excepts(slot, home int) bool {
+	return r.exceptsPair(GroupPair{r.owners[slot], r.owners[home]})
+}
+
+// Tag returns the text that a key shares with the keys that its application expects in the same slot: its HashTag, or under a rule
+// for objects, that up to the end of the ID.
+func (p *Placement) Tag(db int, key []byte) []byte {
+	tag := HashTag(key)
+	if p != nil {
+		if e := p.objects.find(db, tag); e != nil && e.rule.owners == nil {
+			return e.object(tag)
+		}
+	}
+	return tag
+}
+
+// Splits reports whether a RuleSplit matches a key.
+func (p *Placement) Splits(db int, key []byte) bool {
+	return p != nil && (p.splits.whole(db) != nil || p.splits.find(db, HashTag(key)) != nil)
+}
+
+// HasSplits reports whether there is a RuleSplit.
+func (p *Placement) HasSplits() bool { return p != nil && !p.splits.empty() }
+
+// HasExact reports whether there is a RuleExact. Only that can separate keys that have the same Tag.
+func (p *Placement) HasExact() bool { return p != nil && !p.exact.empty() }
+
+// Covering returns the RulePin that places all keys whose hash tag starts with prefix, or nil. The prefix may be an exact one.
 func (p *Placement) Covering(db int, prefix []byte) *Rule {
 	prefix, exact := bytes.CutSuffix(prefix, []byte(Exact))
 	_, rule := p.Locate(db, prefix)
 	if _, longer := p.Locate(db, append(slices.Clip(prefix), 0)); !exact && longer != rule { // the rule has only the exact key
+		return nil
+	}
+	if rule != nil && rule.Kind != RulePin {
 		return nil
 	}
 	return rule
@@ -152,19 +254,27 @@ func (p *Placement) Covering(db int, prefix []byte) *Rule {
 
 // DatabaseSlot returns the slot that holds all keys of a database, if there is one.
 func (p *Placement) DatabaseSlot(db int) (slot int, ok bool) {
-	if p == nil || db >= len(p.databases) || p.databases[db].whole == nil {
+	if p == nil || p.pins.whole(db) == nil {
 		return 0, false
 	}
-	r := p.databases[db].whole
-	return r.Slot, r.except == nil
+	r := p.pins.whole(db)
+	return r.Slot, !r.Partial()
 }
 
-func (t prefixTable) sort() {
+// sorted sorts the table, and drops the prefixes that start with another. Only rules of the kind RuleSplit can have such prefixes.
+func (t prefixTable) sorted() prefixTable {
 	slices.SortFunc(t, func(a, b prefixEntry) int { return cmp.Compare(a.prefix, b.prefix) })
+	kept := t[:0]
+	for _, e := range t {
+		if len(kept) == 0 || e.rule.Kind != RuleSplit || !strings.HasPrefix(e.prefix, kept[len(kept)-1].prefix) {
+			kept = append(kept, e)
+		}
+	}
+	return kept
 }
 
 // find is a binary search, which works because no prefix starts with another. It treats the tag as if Exact followed it.
-func (t prefixTable) find(tag []byte) *placedRule {
+func (t prefixTable) find(tag []byte) *prefixEntry {
 	for len(t) > 0 {
 		middle := len(t) / 2
 		prefix, n := t[middle].prefix, 0
@@ -173,7 +283,7 @@ func (t prefixTable) find(tag []byte) *placedRule {
 		}
 		switch {
 		case n == len(prefix), n == len(tag) && prefix[n:] == Exact:
-			return t[middle].rule
+			return &t[middle]
 		case n == len(tag) && Exact < prefix[n:], n < len(tag) && tag[n] < prefix[n]:
 			t = t[:middle]
 		default:

@@ -41,7 +41,7 @@ type RestoreDone struct {
 
 func (RestoreDone) typeName() string { return "restore-done" }
 func (b RestoreDone) since() Format {
-	return max(RestoreFormat, bulkFormat(b), RulesImport{b.Rules}.since())
+	return max(RestoreFormat, bulkFormat(b), RulesImport{b.Rules}.since(), SettingsSet{b.Settings}.since())
 }
 
 func (b RestoreDone) describe(*State) string {

@@ -1,13 +1,14 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 )
 
-// A rule job moves keys between the group that owns the rule's slot and each other group, called a peer. The job's Moves list the
-// peers' slots, although those slots keep their owners. Each batch handles one peer, and its cutover updates Rule.Except. No other
-// job has a batch meanwhile, because Except depends on who owns which slot.
+// A rule job moves keys between pairs of groups: the one that has them without the rule, and the one that has them with it. Each batch
+// handles one pair, and its cutover updates Rule.Except or Rule.ExceptPairs. No slot changes its owner, and no migration has a batch
+// meanwhile, because those fields depend on who owns which slot. Jobs for rules that do not overlap run concurrently.
 
 // RuleAdd adds a co-location rule and starts the job that gathers its keys. The job's ID is the epoch of the outcome.
 type RuleAdd struct {
@@ -28,14 +29,13 @@ func (b RuleAdd) since() Format {
 
 func (b RuleAdd) describe(*State) string {
 	if auto := b.Rule.Auto; auto != nil {
-		return fmt.Sprintf("job to add automatic co-location rule %s for %s in slot %d: %s", b.Rule.Name, auto.Command, b.Rule.Slot, b.Rule.scope())
+		return fmt.Sprintf("job to add automatic co-location rule %s for %s %s: %s", b.Rule.Name, auto.Command, b.Rule.effect(), b.Rule.scope())
 	}
-	return fmt.Sprintf("job to add co-location rule %s in slot %d: %s", b.Rule.Name, b.Rule.Slot, b.Rule.scope())
+	return fmt.Sprintf("job to add co-location rule %s %s: %s", b.Rule.Name, b.Rule.effect(), b.Rule.scope())
 }
 
 func (b RuleAdd) apply(s *State, c Command, index uint64) *Error {
-	r := b.Rule
-	r.Except, r.Replaces = nil, nil
+	r, busy := b.Rule.complete(), s.checkRuleStart(b.Rule, b.Rule.Auto != nil)
 	var err error
 	if r.Replaces, err = s.replacedBy(b); err != nil {
 		return asRefusal(err)
@@ -44,18 +44,36 @@ func (b RuleAdd) apply(s *State, c Command, index uint64) *Error {
 	if err := s.CheckRule(r); err != nil {
 		return asRefusal(err)
 	}
-	busy := s.checkInterruption()
 	if r.Auto == nil {
-		busy = s.checkStart(ActivityRule)
 		s.accept(r)
 	}
-	for _, slot := range s.Slots {
-		if slot.Group != s.Slots[r.Slot].Group && !slices.Contains(r.Except, slot.Group) {
-			r.Except = append(r.Except, slot.Group)
+	if r.Kind == RuleExact {
+		s.makeRoomForExactEntry()
+	}
+	s.Rules = withRule(s.Rules, r)
+	for _, m := range s.ruleRanges(r) {
+		if pair := (GroupPair{m.From, m.To}); !r.exceptsPair(pair) {
+			r = r.toggled(pair)
 		}
 	}
 	s.Rules = withRule(s.Rules, r)
-	return s.startRuleJob(Job{ID: index, Kind: JobColocate, Rule: r.Name, Options: b.Options}, c, busy)
+	return s.startRuleJob(Job{ID: index, Kind: JobColocate, Rule: r.Name, Options: b.Options, Quiet: r.Kind == RuleExact}, c, busy)
+}
+
+// checkRuleStart returns an error if other work keeps a job for r from starting. An urgent job may run between the batches of
+// migrations.
+func (s *State) checkRuleStart(r Rule, urgent bool) *Error {
+	for _, w := range s.Running() {
+		j := s.Jobs[w.job]
+		other, _ := s.Rule(j.Rule)
+		independent := s.Format >= RuleKindsFormat && (r.Kind == RuleSplit || !r.Overlaps(other))
+		switch {
+		case w.Activity == ActivityRule && (!independent || r.Name == other.Name),
+			w.Activity == ActivityMigration && r.Kind != RuleSplit && (!urgent || len(j.Batches) > 0):
+			return w.excludes(ActivityRule)
+		}
+	}
+	return nil
 }
 
 // RuleDel starts the job that distributes a rule's keys and then deletes the rule.
@@ -64,18 +82,28 @@ type RuleDel struct {
 	Options JobOptions `json:"options"`
 	// Decline keeps the rule from returning as an automatic one.
 	Decline bool `json:"decline,omitempty"`
+	// Unused is set if the leader deletes a RuleExact whose keys are gone. That is not recorded in the history.
+	Unused bool `json:"unused,omitempty"`
 }
 
 func (b RuleDel) typeName() string { return "rule-del" }
 
 func (b RuleDel) since() Format {
+	if b.Unused {
+		return RuleKindsFormat
+	}
 	if b.Decline {
 		return AutoRulesFormat
 	}
 	return 6
 }
 
-func (b RuleDel) describe(*State) string { return "job to delete co-location rule " + b.Name }
+func (b RuleDel) describe(*State) string {
+	if b.Unused {
+		return ""
+	}
+	return "job to delete co-location rule " + b.Name
+}
 
 func (b RuleDel) apply(s *State, c Command, index uint64) *Error {
 	r, ok := s.Rule(b.Name)
@@ -85,7 +113,7 @@ func (b RuleDel) apply(s *State, c Command, index uint64) *Error {
 	if b.Decline {
 		s.decline(r)
 	}
-	return s.startRuleJob(Job{ID: index, Kind: JobDistribute, Rule: b.Name, Options: b.Options}, c, s.checkStart(ActivityRule))
+	return s.startRuleJob(Job{ID: index, Kind: JobDistribute, Rule: b.Name, Options: b.Options, Quiet: b.Unused}, c, s.checkRuleStart(r, false))
 }
 
 // startRuleJob starts j, unless it is invalid or busy names other work that is in its way.
@@ -99,99 +127,57 @@ func (s *State) startRuleJob(j Job, c Command, busy *Error) *Error {
 	if busy != nil {
 		return busy
 	}
-	j.Moves, j.Who, j.CreatedAt = s.ruleMoves(j), clip(c.Who), c.At
+	j.Moves, j.Who, j.CreatedAt = s.plannedMoves(j), clip(c.Who), c.At
 	s.addJob(j)
 	s.settle(s.Jobs[j.ID], c, j.ID) // with a single group, nothing moves
 	return nil
 }
 
-// RuleJob returns the unfinished job that adds or deletes a rule, if there is one.
-func (s *State) RuleJob() (Job, bool) {
+// RuleJobs returns the unfinished jobs that add or delete a rule, oldest first.
+func (s *State) RuleJobs() (jobs []Job) {
 	for _, j := range s.Jobs {
 		if j.Rule != "" && !j.State.Finished() {
+			jobs = append(jobs, j)
+		}
+	}
+	slices.SortFunc(jobs, func(a, b Job) int { return cmp.Compare(a.ID, b.ID) })
+	return jobs
+}
+
+// RuleJob returns the newest of RuleJobs, if there is one.
+func (s *State) RuleJob() (Job, bool) {
+	if jobs := s.RuleJobs(); len(jobs) > 0 {
+		return jobs[len(jobs)-1], true
+	}
+	return Job{}, false
+}
+
+// JobFor returns the unfinished job that adds or deletes the named rule, if there is one.
+func (s *State) JobFor(rule string) (Job, bool) {
+	for _, j := range s.Jobs {
+		if j.Rule == rule && !j.State.Finished() {
 			return j, true
 		}
 	}
 	return Job{}, false
 }
 
-// ruleMoves returns the slot ranges of the groups for which a rule job has not yet completed its cutover.
-func (s *State) ruleMoves(j Job) (moves []SlotMove) {
-	r, _ := s.Rule(j.Rule)
-	home := s.Slots[r.Slot].Group
-	for i, slot := range s.Slots {
-		switch excepted := slices.Contains(r.Except, slot.Group); {
-		case j.Kind == JobColocate && excepted:
-			moves = appendMove(moves, i, slot.Group, home)
-		case j.Kind == JobDistribute && !excepted && slot.Group != home:
-			moves = appendMove(moves, i, home, slot.Group)
-		}
-	}
-	return moves
-}
-
-// RuleKeys returns a predicate for the keys that a rule job moves from one group to another. For a new rule, it selects all
-// matching keys, including any that a script wrote to the wrong group.
-func (s *State) RuleKeys(j Job, from, to int) func(db int, key []byte) bool {
-	r, _ := s.Rule(j.Rule)
-	unit := s.Unit(r)
-	if s.Slots[r.Slot].Group != from {
-		return unit
-	}
-	without := (&State{Rules: withoutRule(s.Rules, r.Name)}).Placement()
-	return func(db int, key []byte) bool { return unit(db, key) && s.Slots[without.Slot(db, key)].Group == to }
-}
-
-// PausedBy returns the slots that a batch pauses during its cutover. The source owns them until then.
-func (s *State) PausedBy(j Job, b Batch) []int {
-	if j.Kind == JobDistribute {
-		r, _ := s.Rule(j.Rule)
-		return []int{r.Slot}
-	}
-	return b.Slots()
-}
-
-// Switched reports whether the target of a batch serves its keys.
-func (s *State) Switched(j Job, b Batch) bool {
-	if j.Rule != "" {
-		return !slices.Contains(s.ruleMoves(j), b.Ranges[0])
-	}
-	return s.Slots[b.Ranges[0].Start].Group != b.Ranges[0].From
-}
-
-// coversPeer reports whether a batch consists of exactly the job's moves between the batch's source and target groups.
-func (j Job) coversPeer(b Batch) bool {
-	from, to := b.Pair()
-	return slices.Equal(b.Ranges, slices.DeleteFunc(slices.Clone(j.Moves), func(m SlotMove) bool { return m.From != from || m.To != to }))
-}
-
-// toggleException switches the keys of a rule job's batch to its target, or back.
-func (s *State) toggleException(j Job, b Batch) {
-	r, _ := s.Rule(j.Rule)
-	peer, to := b.Pair()
-	if j.Kind == JobDistribute {
-		peer = to
-	}
-	if r.Except = slices.Clone(r.Except); slices.Contains(r.Except, peer) {
-		r.Except = slices.DeleteFunc(r.Except, func(group int) bool { return group == peer })
-	} else {
-		r.Except = append(r.Except, peer)
-	}
-	s.Rules = withRule(s.Rules, r)
-}
-
 // endRuleJob finalizes the rules after a rule job. If the job did not complete, it starts a job that undoes it, so that no rule
 // stays partly in effect.
 func (s *State) endRuleJob(j Job) {
+	if r, _ := s.Rule(j.Rule); r.Kind == RuleObject { // its moves grow with the square of the number of groups
+		j.Moves = nil
+		s.Jobs[j.ID] = j
+	}
 	if j.State != JobDone {
 		undo := Job{ID: j.EndEpoch, Kind: JobColocate, Rule: j.Rule, Options: j.Options, Who: j.Who, CreatedAt: j.EndedAt}
 		r, _ := s.Rule(j.Rule)
 		if j.Kind == JobDistribute {
 			s.accept(r)
-		} else if undo.Kind = JobDistribute; r.Auto != nil {
+		} else if undo.Kind = JobDistribute; r.Auto != nil && (j.State == JobCancelled || s.Format < RuleKindsFormat) {
 			s.decline(r)
 		}
-		if undo.Moves = s.ruleMoves(undo); len(undo.Moves) > 0 {
+		if undo.Moves = s.plannedMoves(undo); len(undo.Moves) > 0 {
 			s.addJob(undo)
 			return
 		}
@@ -211,17 +197,17 @@ func (s *State) slotsGainingKeys(before *State) (slots []int) {
 		return nil
 	}
 	for _, r := range s.Rules {
-		if was, ok := before.Rule(r.Name); !ok || !r.same(was) || len(r.Except) < len(was.Except) {
-			slots = append(slots, r.Slot)
+		if was, ok := before.Rule(r.Name); r.Kind != RuleSplit && (!ok || !r.same(was) || len(r.Except)+len(r.ExceptPairs) < len(was.Except)+len(was.ExceptPairs)) {
+			slots = append(slots, r.homes()...)
 		}
 	}
 	for _, was := range before.Rules {
 		r, ok := s.Rule(was.Name)
-		if ok = ok && r.same(was); ok && len(r.Except) <= len(was.Except) {
+		if ok = ok && r.same(was); ok && len(r.Except)+len(r.ExceptPairs) <= len(was.Except)+len(was.ExceptPairs) {
 			continue
 		}
-		for i, slot := range s.Slots {
-			if !slices.Contains(was.Except, slot.Group) && (!ok || slices.Contains(r.Except, slot.Group)) {
+		for _, i := range before.slotsWithout(was) {
+			if group := s.Slots[i].Group; was.Kind == RuleObject || !slices.Contains(was.Except, group) && (!ok || slices.Contains(r.Except, group)) {
 				slots = append(slots, i)
 			}
 		}
@@ -234,34 +220,41 @@ func (s *State) checkRules(bad func(string, ...any)) {
 	if err := CheckRules(s.Rules); err != nil {
 		bad("rules: %w", err)
 	}
-	j, _ := s.RuleJob()
 	for i, r := range s.Rules {
 		if i > 0 && r.Name < s.Rules[i-1].Name {
 			bad("rule %s is out of order", r.Name)
 		}
-		if len(r.Except)+len(r.Replaces) > 0 && r.Name != j.Rule {
+		if _, changing := s.JobFor(r.Name); (r.Partial() || len(r.Replaces) > 0) && !changing {
 			bad("rule %s is partly in effect, but has no job", r.Name)
 		}
 	}
 }
 
-// checkRuleJob verifies that an unfinished rule job has the only batch, has work left, and has at most one batch, which agrees with its
-// slots.
+// checkRuleJob verifies that an unfinished rule job runs beside no conflicting one, has work left, and agrees with the slots.
 func (s *State) checkRuleJob(j Job, bad func(string, ...any)) {
+	r, exists := s.Rule(j.Rule)
 	for id, other := range s.Jobs {
-		if id != j.ID && !other.State.Finished() && (other.Rule != "" || len(other.Batches) > 0 || s.Format < AutoRulesFormat) {
+		theirs, _ := s.Rule(other.Rule)
+		conflicts := len(other.Batches) > 0 || s.Format < AutoRulesFormat
+		if other.Rule != "" {
+			conflicts = s.Format < RuleKindsFormat || r.Overlaps(theirs)
+		}
+		if id != j.ID && !other.State.Finished() && conflicts {
 			bad("job %d runs during rule job %d", id, j.ID)
 		}
 	}
 	left := countSlots(s.ruleMoves(j))
-	if _, ok := s.Rule(j.Rule); !ok || j.Progress.SlotsDone+left != j.Progress.SlotsTotal {
+	if !exists || j.Progress.SlotsDone+left != j.Progress.SlotsTotal {
 		bad("job %d does not agree with rule %s", j.ID, j.Rule)
 	}
-	if len(j.Batches) > 1 || len(j.Batches) == 0 && (left == 0 || j.State == JobCancelling) {
-		bad("job %d is %s with %d batches", j.ID, j.State, len(j.Batches))
+	if len(j.Batches) == 0 && (left == 0 || j.State == JobCancelling) {
+		bad("job %d is %s without a batch", j.ID, j.State)
 	}
-	for _, b := range j.Batches {
-		if !j.coversPeer(b) || slices.ContainsFunc(s.PausedBy(j, b), func(i int) bool { return !b.agreesWith(s.Slots[i], j.ID) }) {
+	for at, b := range j.Batches {
+		pausedOtherwise := func(i int) bool {
+			return (s.Slots[i].Epoch == b.Epoch || b.Phase == BatchHolding) && !b.agreesWith(s.Slots[i], j.ID)
+		}
+		if !j.coversPeer(b) || slices.ContainsFunc(j.Batches[:at], b.sharesGroup) || slices.ContainsFunc(s.PausedBy(j, b), pausedOtherwise) {
 			bad("job %d, batch %d does not agree with the slots", j.ID, b.Epoch)
 		}
 	}

@@ -14,6 +14,10 @@ const (
 	MaxPrefixes = 1000
 	// MaxPrefixLength is the maximum length of a prefix in bytes.
 	MaxPrefixLength = 256
+	// MaxExactKeys is the maximum total number of keys in rules of the kind RuleExact, which do not count toward MaxPrefixes.
+	MaxExactKeys = 2000
+	// MaxExactLength is the maximum length of an ExactKey in bytes.
+	MaxExactLength = 1024
 )
 
 // CodeNoRule means that the named co-location rule does not exist.
@@ -35,25 +39,6 @@ func (s *State) SameRules(other *State) bool {
 	return slices.EqualFunc(s.Rules, other.Rules, Rule.equal)
 }
 
-func (r Rule) equal(o Rule) bool {
-	return r.same(o) && slices.Equal(r.Except, o.Except) && slices.EqualFunc(r.former(), o.former(), Rule.same)
-}
-
-// same reports whether two rules are equal, ignoring the fields that track a job's progress.
-func (r Rule) same(o Rule) bool {
-	return r.Name == o.Name && r.Slot == o.Slot && r.database() == o.database() && slices.Equal(r.Prefixes, o.Prefixes)
-}
-
-// covers reports whether o is a prefix rule and r matches every key that o matches.
-func (r Rule) covers(o Rule) bool {
-	if len(o.Prefixes) == 0 || r.DB != nil && r.database() != o.database() {
-		return false
-	}
-	return len(r.Prefixes) == 0 || !slices.ContainsFunc(o.Prefixes, func(p string) bool {
-		return !slices.ContainsFunc(r.Prefixes, func(wider string) bool { return strings.HasPrefix(p, wider) })
-	})
-}
-
 // replacedBy returns the rules that b would replace: the automatic ones that its rule covers and, with Replace, all that have its
 // name or overlap its keys. It returns an error unless the rule matches every key that they match.
 func (s *State) replacedBy(b RuleAdd) (replaced []FormerRule, _ error) {
@@ -62,39 +47,25 @@ func (s *State) replacedBy(b RuleAdd) (replaced []FormerRule, _ error) {
 		if (old.Auto == nil || !r.covers(old)) && (!b.Replace || r.checkAgainst(old) == nil) {
 			continue
 		}
+		if r.Kind != old.Kind {
+			return nil, refuse(CodeExists, "rule %s already exists, and is of another kind", old.Name).hint("choose another name")
+		}
 		if !r.covers(old) {
 			return nil, refuse(CodeBadArg, "the new rule does not widen rule %s, which matches %s", old.Name, old.scope()).
 				hint("include those keys, or first run CODIS.COLOCATE DEL %s", old.Name)
 		}
-		replaced = append(replaced, FormerRule{old.Name, old.DB, old.Prefixes, old.Slot, old.Auto})
+		replaced = append(replaced, FormerRule{old.Name, old.DB, old.Prefixes, old.Slot, old.Auto, old.Kind, old.Separator})
 	}
 	return replaced, nil
-}
-
-const anyDatabase = -1
-
-func (r Rule) database() int {
-	if r.DB == nil {
-		return anyDatabase
-	}
-	return *r.DB
-}
-
-// scope describes the keys that the rule matches.
-func (r Rule) scope() string {
-	switch {
-	case r.DB == nil:
-		return fmt.Sprintf("prefixes %q", r.Prefixes)
-	case len(r.Prefixes) == 0:
-		return fmt.Sprintf("database %d", *r.DB)
-	}
-	return fmt.Sprintf("prefixes %q in database %d", r.Prefixes, *r.DB)
 }
 
 // withRule returns a sorted copy of rules in which r is added or replaced.
 func withRule(rules []Rule, r Rule) []Rule {
 	if len(r.Except) == 0 {
 		r.Except = nil // nil rather than empty, as after decoding a snapshot
+	}
+	if len(r.ExceptPairs) == 0 {
+		r.ExceptPairs = nil
 	}
 	rules = append(slices.DeleteFunc(slices.Clone(rules), func(o Rule) bool { return o.Name == r.Name }), r)
 	slices.SortFunc(rules, func(a, b Rule) int { return cmp.Compare(a.Name, b.Name) })
@@ -119,23 +90,65 @@ func (s *State) CheckRule(r Rule) error {
 	if n, known := s.Databases(); known && r.database() >= n {
 		return refuse(CodeBadArg, "database %d is out of range, databases are 0 to %d", *r.DB, n-1)
 	}
-	return CheckRules(append(slices.Clone(s.Rules), r))
+	if err := r.checkAfter(s.Rules); err != nil {
+		return err
+	}
+	return nil
 }
 
 // CheckRules refuses invalid or overlapping rules.
 func CheckRules(rules []Rule) error {
-	prefixes := 0
 	for i, r := range rules {
-		if prefixes += len(r.Prefixes); prefixes > MaxPrefixes {
-			return refuse(CodeBadArg, "all rules together may have at most %d prefixes", MaxPrefixes).hint("use shorter prefixes or a database rule")
-		}
-		if err := r.check(); err != nil {
+		if err := r.checkAfter(rules[:i]); err != nil {
 			return err
 		}
-		for _, earlier := range rules[:i] {
-			if err := r.checkAgainst(earlier); err != nil {
-				return err.hint("see CODIS.COLOCATE LIST; add REPLACE to widen that rule, or first run CODIS.COLOCATE DEL %s", earlier.Name)
-			}
+	}
+	return nil
+}
+
+// checkAfter returns an error unless r can be added to valid rules.
+func (r Rule) checkAfter(rules []Rule) *Error {
+	total := len(r.Prefixes)
+	for _, other := range rules {
+		if (other.Kind == RuleExact) == (r.Kind == RuleExact) {
+			total += len(other.Prefixes)
+		}
+	}
+	switch {
+	case r.Kind == RuleExact && total > MaxExactKeys:
+		return refuse(CodeBadArg, "all rules together may have at most %d exact keys", MaxExactKeys)
+	case r.Kind != RuleExact && total > MaxPrefixes:
+		return refuse(CodeBadArg, "all rules together may have at most %d prefixes", MaxPrefixes).hint("use shorter prefixes or a database rule")
+	}
+	if err := cmp.Or(r.check(), r.checkKind()); err != nil {
+		return err
+	}
+	for _, earlier := range rules {
+		if err := r.checkAgainst(earlier); err != nil {
+			return err.hint("see CODIS.COLOCATE LIST; add REPLACE to widen that rule, or first run CODIS.COLOCATE DEL %s", earlier.Name)
+		}
+	}
+	return nil
+}
+
+// checkKind verifies the fields whose meaning depends on the kind.
+func (r Rule) checkKind() *Error {
+	isExact := func(p string) bool { return strings.HasSuffix(p, Exact) }
+	switch {
+	case (r.Kind == RuleObject) != (r.Separator != ""):
+		return refuse(CodeBadArg, "rule %s: a separator belongs to a rule for objects", r.Name)
+	case !r.HasSlot() && r.Slot != 0:
+		return refuse(CodeBadArg, "rule %s of the kind %s cannot have a slot", r.Name, r.Kind)
+	case r.Kind == RuleObject && (len(r.Separator) != 1 || r.Separator[0] <= ' ' || r.Separator[0] > '~' || strings.ContainsAny(r.Separator, "{}")):
+		return refuse(CodeBadArg, "separator %.16q must be one printable ASCII character other than a brace", r.Separator)
+	case r.Kind == RuleObject && (len(r.Prefixes) == 0 || slices.ContainsFunc(r.Prefixes, isExact)):
+		return refuse(CodeBadArg, "rule %s needs the prefix that precedes the ID, such as user:", r.Name)
+	case r.Kind == RuleExact && (r.DB == nil || len(r.Prefixes) == 0):
+		return refuse(CodeBadArg, "rule %s needs a database and keys", r.Name)
+	}
+	for i, name := range r.Keys() {
+		if ExactKey([]byte(name)) != r.Prefixes[i] || len(HashTag([]byte(name))) != len(name) {
+			return refuse(CodeBadArg, "rule %s has the invalid key %.64q", r.Name, r.Prefixes[i])
 		}
 	}
 	return nil
@@ -150,13 +163,17 @@ func (r Rule) check() *Error {
 	case r.DB != nil && (*r.DB < 0 || *r.DB >= MaxDatabases):
 		return refuse(CodeBadArg, "database %d is out of range", *r.DB)
 	}
+	longest := MaxPrefixLength
+	if r.Kind == RuleExact {
+		longest = MaxExactLength
+	}
 	for i, p := range r.Prefixes {
 		switch {
 		case p == "":
 			return refuse(CodeBadArg, "a prefix cannot be empty").hint("to match all keys of a database, give only the database")
-		case len(p) > MaxPrefixLength || !utf8.ValidString(p):
-			return refuse(CodeBadArg, "prefix %.64q must be UTF-8 text of at most %d bytes", p, MaxPrefixLength)
-		case strings.Contains(strings.TrimSuffix(p, Exact), "{") || p == Exact:
+		case len(p) > longest || !utf8.ValidString(p):
+			return refuse(CodeBadArg, "prefix %.64q must be UTF-8 text of at most %d bytes", p, longest)
+		case strings.Contains(strings.TrimSuffix(p, Exact), "{") || p == Exact && r.Kind != RuleExact:
 			return refuse(CodeBadArg, "prefix %q contains a brace", p).hint("a key with a hash tag is matched by its tag alone, so give a prefix of the text inside the braces")
 		}
 		if other, ok := overlapping(r.Prefixes[:i], p); ok {
@@ -170,6 +187,8 @@ func (r Rule) checkAgainst(other Rule) *Error {
 	switch {
 	case r.Name == other.Name:
 		return refuse(CodeExists, "rule %s already exists", r.Name)
+	case r.Kind != other.Kind || r.Kind == RuleSplit:
+		return nil
 	case r.DB == nil || other.DB == nil:
 	case *r.DB != *other.DB:
 		return nil
@@ -184,19 +203,13 @@ func (r Rule) checkAgainst(other Rule) *Error {
 	return nil
 }
 
-func overlapping(prefixes []string, p string) (string, bool) {
-	for _, other := range prefixes {
-		if strings.HasPrefix(p, other) || strings.HasPrefix(other, p) {
-			return other, true
-		}
-	}
-	return "", false
-}
-
 // Unit returns a predicate for the keys that r co-locates once it is fully in effect. The rule need not be in the state.
 func (s *State) Unit(r Rule) func(db int, key []byte) bool {
-	r.Except, r.Replaces = nil, nil
-	complete := (&State{Rules: withRule(s.Rules, r)}).Placement()
+	rules := slices.DeleteFunc(slices.Clone(s.Rules), func(o Rule) bool { return !r.Overlaps(o) || r.covers(o) })
+	for i := range rules {
+		rules[i] = rules[i].complete()
+	}
+	complete := (&State{Rules: withRule(rules, r.complete())}).Placement()
 	return func(db int, key []byte) bool {
 		_, by := complete.Locate(db, key)
 		return by != nil && by.Name == r.Name
@@ -213,7 +226,9 @@ func (s *State) SlotForRule(group int) (slot int, ok bool) {
 		}
 		distance := SlotCount
 		for _, r := range s.Rules {
-			distance = min(distance, max(i-r.Slot, r.Slot-i))
+			if r.HasSlot() {
+				distance = min(distance, max(i-r.Slot, r.Slot-i))
+			}
 		}
 		if distance > best {
 			slot, best = i, distance
@@ -250,7 +265,7 @@ func (b RulesImport) apply(s *State, _ Command, _ uint64) *Error {
 	}
 	s.Rules = nil
 	for _, r := range b.Rules {
-		if len(r.Except)+len(r.Replaces) > 0 {
+		if r.Partial() || len(r.Replaces) > 0 {
 			return refuse(CodeBadArg, "rule %s is only partly in effect", r.Name)
 		}
 		s.Rules = withRule(s.Rules, r)

@@ -23,10 +23,14 @@ type Automatic struct {
 	Requests int `json:"requests"`
 	// Undeclared is set if that request was a script with undeclared keys, which it may have stranded in other groups.
 	Undeclared bool `json:"undeclared,omitempty"`
-	// Shape describes that request's first key without its first segment.
+	// Shape describes that request's first key without its first segment. It is no longer set.
 	Shape string `json:"shape,omitempty"`
 	// Family holds the prefixes that would cover similar requests too. The empty prefix stands for the whole database.
 	Family []string `json:"family,omitempty"`
+	// Obstacle says why there can be no automatic rule for the Family of a RuleExact, so that further such requests will fail.
+	Obstacle string `json:"obstacle,omitempty"`
+	// Splittable is set if the request was a transaction that a RuleSplit would also serve.
+	Splittable bool `json:"splittable,omitempty"`
 }
 
 // AutoRules reports whether the leader adds rules for cross-slot requests.
@@ -34,43 +38,65 @@ func (s *State) AutoRules() bool {
 	return s.Format >= AutoRulesFormat && s.Settings.Text("colocate") == "auto"
 }
 
-// AutomaticJob returns the unfinished job that adds an automatic rule, if there is one.
+// AutomaticJob returns the oldest unfinished job that the leader has started for a rule, if there is one.
 func (s *State) AutomaticJob() (Job, bool) {
-	j, ok := s.RuleJob()
-	r, _ := s.Rule(j.Rule)
-	return j, ok && j.Kind == JobColocate && r.Auto != nil
-}
-
-// Overlaps reports whether some key matches both rules.
-func (r Rule) Overlaps(o Rule) bool {
-	if r.DB != nil && o.DB != nil && *r.DB != *o.DB {
-		return false
+	for _, j := range s.RuleJobs() {
+		if s.IsAutomatic(j) {
+			return j, true
+		}
 	}
-	return len(r.Prefixes) == 0 || len(o.Prefixes) == 0 || slices.ContainsFunc(r.Prefixes, func(p string) bool {
-		_, ok := overlapping(o.Prefixes, p)
-		return ok
-	})
+	return Job{}, false
 }
 
-// Superseded returns the automatic rules that must be deleted before an operator can add r, because they overlap it and r cannot
-// replace them.
+// IsAutomatic reports whether a job adds an automatic rule, or deletes one for exact keys.
+func (s *State) IsAutomatic(j Job) bool {
+	r, _ := s.Rule(j.Rule)
+	return r.Auto != nil && (j.Kind == JobColocate || r.Kind == RuleExact)
+}
+
+// Superseded returns the automatic rules that must be deleted before an operator can add r, because they overlap it and either
+// conflict with it or would keep it from having an effect.
 func (s *State) Superseded(r Rule) (names []string) {
 	for _, old := range s.Rules {
-		if old.Auto != nil && r.Overlaps(old) && !r.covers(old) {
+		if old.Auto == nil || !r.Overlaps(old) || r.covers(old) {
+			continue
+		}
+		if r.Kind == RuleObject || old.Kind == RulePin && (r.Kind == RulePin || old.ServesTransactions()) {
 			names = append(names, old.Name)
 		}
 	}
 	return names
 }
 
+// ServesTransactions reports whether an automatic rule was last needed by a transaction, and not by a script.
+func (r Rule) ServesTransactions() bool {
+	return r.Auto != nil && r.Auto.Command == "EXEC" && !r.Auto.Undeclared
+}
+
+// maxExactEntries is the maximum number of entries for rules of the kind RuleExact in the history. They can be frequent.
+const maxExactEntries = 25
+
+// makeRoomForExactEntry drops the oldest such entry if there are enough.
+func (s *State) makeRoomForExactEntry() {
+	var entries []int
+	for i, change := range s.History {
+		if strings.HasPrefix(change.What, "job to add automatic") && strings.Contains(change.What, ": keys [") {
+			entries = append(entries, i)
+		}
+	}
+	if len(entries) >= maxExactEntries {
+		s.History = slices.Concat(s.History[:entries[0]], s.History[entries[0]+1:])
+	}
+}
+
 // decline records that an operator has deleted a rule, or cancelled its job.
 func (s *State) decline(r Rule) {
-	s.Declined = appendBounded(s.Declined, FormerRule{Name: r.Name, DB: r.DB, Prefixes: r.Prefixes}, maxDeclined)
+	s.Declined = appendBounded(s.Declined, FormerRule{Name: r.Name, DB: r.DB, Prefixes: r.Prefixes, Kind: r.Kind, Separator: r.Separator}, maxDeclined)
 }
 
 // accept forgets the declined rules that an operator's new rule overlaps.
 func (s *State) accept(r Rule) {
-	s.Declined = slices.DeleteFunc(slices.Clone(s.Declined), func(d FormerRule) bool { return r.Overlaps(Rule{DB: d.DB, Prefixes: d.Prefixes}) })
+	s.Declined = slices.DeleteFunc(slices.Clone(s.Declined), func(d FormerRule) bool { return r.Overlaps(d.Rule()) })
 	if len(s.Declined) == 0 {
 		s.Declined = nil // nil rather than empty, as after decoding a snapshot
 	}
@@ -79,6 +105,8 @@ func (s *State) accept(r Rule) {
 // since returns the format that the rule's own fields need.
 func (r Rule) since() Format {
 	switch {
+	case r.Kind != RulePin || r.Separator != "" || r.ExceptPairs != nil || r.Auto != nil && (r.Auto.Obstacle != "" || r.Auto.Splittable):
+		return RuleKindsFormat
 	case r.Auto != nil || slices.ContainsFunc(r.former(), func(f Rule) bool { return f.Auto != nil }),
 		slices.ContainsFunc(r.Prefixes, func(p string) bool { return strings.HasSuffix(p, Exact) }):
 		return AutoRulesFormat
@@ -86,14 +114,4 @@ func (r Rule) since() Format {
 		return 7
 	}
 	return 6
-}
-
-// checkInterruption returns an error unless an automatic rule's job can start. It may run between the batches of migrations.
-func (s *State) checkInterruption() *Error {
-	for _, j := range s.Jobs {
-		if !j.State.Finished() && (j.Rule != "" || len(j.Batches) > 0) {
-			return s.checkStart(ActivityRule)
-		}
-	}
-	return nil
 }

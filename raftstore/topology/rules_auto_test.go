@@ -96,3 +96,30 @@ func TestAutomaticRuleRunsBetweenBatches(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestOlderClustersKeepTheirDefaults(t *testing.T) {
+	s := threeGroups(t).State()
+	if s.Setting("transactions") != "batch" || s.Setting("script-keys") != "check" {
+		t.Errorf("a new cluster has %v", s.PortableSettings())
+	}
+	old := *s
+	old.Format, s = 8, &old
+	for _, step := range []struct {
+		body         topology.Body
+		code         topology.Code
+		transactions string
+		stored       int
+	}{
+		{topology.SettingSet{Name: "transactions", Value: "batch"}, topology.CodeUpgrade, "one-slot", 0},
+		{topology.SettingSet{Name: "transactions", Value: "split"}, "", "split", 1},
+		{topology.SettingSet{Name: "transactions", Value: "one-slot"}, "", "one-slot", 0}, // as older nodes store it
+		{topology.FormatRaise{Format: 9}, "", "one-slot", 2},
+		{topology.SettingSet{Name: "transactions", Value: "batch"}, "", "batch", 1},
+	} {
+		var outcome topology.Outcome
+		s, outcome = topology.Apply(s, s.Epoch+1, topology.Command{Body: step.body})
+		if outcome.Code != step.code || s.Setting("transactions") != step.transactions || s.Setting("script-keys") != "warn" || len(s.Settings) != step.stored {
+			t.Fatalf("%+v: got %v and the settings %v", step, outcome.Err(), s.Settings)
+		}
+	}
+}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -28,10 +27,13 @@ func TestOverlappingAndInvalidRules(t *testing.T) {
 	}
 	s := &topology.State{Rules: []topology.Rule{rule("celery", &one), rule("jobs", nil, "bull:"), rule("rq", &two, "rq:")}}
 	for want, rules := range map[string][]topology.Rule{
-		"<nil>":          {rule("x", nil, "bulk:"), rule("x", new(int)), rule("x", new(int), "rq:")},
+		"<nil>":          {rule("x", nil, "bulk:"), rule("x", new(int)), rule("x", new(int), "rq:"), object("x", ":", "bull:"), exact("x", 0, "bull:1", "", "\xff{")},
 		"overlaps":       {rule("x", nil, "bu"), rule("x", &two, "bull:a"), rule("x", nil, "rq:"), rule("x", &one, "a"), rule("x", &two), rule("x", nil, "a", "ab")},
 		"already exists": {rule("jobs", nil, "a")},
 		"BADARG":         {rule("a b", nil, "a"), rule("x", nil), rule("x", nil, ""), rule("x", nil, "a{b}"), rule("x", nil, "\xff")},
+		"separator":      {object("x", "::", "a"), object("x", "{", "a"), object("x", "", "a"), {Name: "x", Prefixes: []string{"a"}, Separator: ":"}},
+		"precedes":       {object("x", ":", "a{}"), {Name: "x", DB: &one, Kind: topology.RuleObject, Separator: ":"}},
+		"invalid key":    {exact("x", 0, "{a}b"), {Name: "x", DB: &one, Kind: topology.RuleExact, Prefixes: []string{`a\{}`}}},
 		"at most 1000":   {rule("x", nil, make([]string, topology.MaxPrefixes-1)...)},
 	} {
 		for _, r := range rules {
@@ -42,65 +44,111 @@ func TestOverlappingAndInvalidRules(t *testing.T) {
 	}
 }
 
+func object(name, separator string, prefixes ...string) topology.Rule {
+	return topology.Rule{Name: name, Kind: topology.RuleObject, Separator: separator, Prefixes: prefixes}
+}
+
+func exact(name string, slot int, keys ...string) topology.Rule {
+	r := topology.Rule{Name: name, Kind: topology.RuleExact, DB: new(0), Slot: slot}
+	for _, key := range keys {
+		r.Prefixes = append(r.Prefixes, topology.ExactKey([]byte(key)))
+	}
+	return r
+}
+
+func TestKindsOfRules(t *testing.T) {
+	p := (&topology.State{Rules: []topology.Rule{object("users", ":", "user:"), exact("some", 5, "user:9:a", "job:1", "\xff{", ""),
+		{Name: "pin", Prefixes: []string{"job:", "user:10"}, Slot: 6}, {Name: "split", Kind: topology.RuleSplit, Prefixes: []string{"cache:"}}}}).Placement()
+	hash := func(key string) int { return topology.SlotOf([]byte(key)) }
+	for key, want := range map[string]int{
+		"user:7": hash("user:7"), "user:7:tags": hash("user:7"), "x{user:7:tags}": hash("user:7"), "user:77": hash("user:77"), "user:7:{x}": hash("x"),
+		"user:9:a": 5, "{user:9:a}": hash("user:9"), "\xff{": 5, "": 5, "job:1": 6, "user:100:a": 6, "cache:1": hash("cache:1"),
+	} {
+		if got := p.Slot(0, []byte(key)); got != want {
+			t.Errorf("%q is in slot %d, want %d", key, got, want)
+		}
+	}
+	if !p.Splits(3, []byte("cache:1")) || p.Splits(0, []byte("user:1")) {
+		t.Error("the split rule matches the wrong keys")
+	}
+}
+
+// randomRuleStep returns a command that may start or advance a rule job, and the job that it belongs to.
+func randomRuleStep(rng *rand.Rand, s *topology.State, rules []topology.Rule) (topology.Body, topology.Job) {
+	r, jobs := rules[rng.IntN(len(rules))], s.RuleJobs()
+	if len(jobs) == 0 || rng.IntN(40) == 0 {
+		return []topology.Body{topology.RuleAdd{Rule: r, Replace: rng.IntN(4) > 0}, topology.RuleDel{Name: r.Name}, topology.RuleDel{Name: r.Name}}[rng.IntN(3)], topology.Job{}
+	}
+	j := jobs[rng.IntN(len(jobs))]
+	steps := []topology.Body{topology.JobCreate{Kind: topology.JobMigrate, Moves: []topology.SlotMove{{From: 1, To: 2}}}}
+	if rng.IntN(30) == 0 {
+		steps = append(steps, topology.JobSetState{ID: j.ID, State: topology.JobCancelling}, topology.JobSetState{ID: j.ID, State: topology.JobFailed})
+	}
+	for _, m := range s.Pending(j) {
+		steps = append(steps, topology.SlotsCopy{Job: j.ID, Moves: slices.DeleteFunc(s.Pending(j), func(o topology.SlotMove) bool { return o.From != m.From || o.To != m.To })})
+	}
+	for _, b := range j.Batches {
+		at, done := topology.SlotsCut{Job: j.ID, Epoch: b.Epoch}, topology.SlotsSwitch{Job: j.ID, Epoch: b.Epoch}
+		steps = append(steps, at, at, at, done, done, done, topology.SlotsResume(at), topology.SlotsRelease(at), topology.SlotsCleaned(at))
+	}
+	return steps[rng.IntN(len(steps))], j
+}
+
 // TestRuleJobsAtRandom checks that a key changes group only at the cutover of a batch that includes the key and has paused its
-// slot, and that every change of a key's slot is recorded in Stamps.
+// slot, that every change of a key's slot is recorded in Stamps and in the journal, and that a Scope stays within its slot.
 func TestRuleJobsAtRandom(t *testing.T) {
 	t.Parallel()
-	s, rng, one, moved := threeGroups(t).State(), rand.New(rand.NewPCG(1, 1)), 1, 0
+	s, rng, one := threeGroups(t).State(), rand.New(rand.NewPCG(1, 1)), 1
 	rules := []topology.Rule{{Name: "a", Prefixes: []string{"1"}, Slot: 5}, {Name: "b", DB: &one, Slot: 400}, {Name: "c", Prefixes: []string{"2"}, Slot: 700},
 		{Name: "a", Prefixes: []string{"1", "2"}, Slot: 950}, {Name: "d", Prefixes: []string{"1", "2", "3"}, Slot: 6}, {Name: "e", DB: new(0), Prefixes: []string{"3"}, Slot: 8},
-		{Name: "f", DB: new(0), Slot: 610}}
-	widened := 0
-	for range 8000 {
-		j, running := s.RuleJob()
-		r := rules[rng.IntN(len(rules))]
-		steps := []topology.Body{topology.RuleAdd{Rule: r, Replace: rng.IntN(4) > 0}, topology.RuleDel{Name: r.Name}}
-		if running {
-			steps = append(steps, topology.JobCreate{Kind: topology.JobMigrate, Moves: []topology.SlotMove{{From: 1, To: 2}}})
-		}
-		if rng.IntN(8) == 0 {
-			steps = append(steps, topology.JobSetState{ID: j.ID, State: topology.JobCancelling})
-		}
-		for _, m := range s.Pending(j) {
-			steps = append(steps, topology.SlotsCopy{Job: j.ID, Moves: slices.DeleteFunc(s.Pending(j), func(o topology.SlotMove) bool { return o.From != m.From || o.To != m.To })})
-		}
-		for _, b := range j.Batches {
-			at := topology.SlotsCut{Job: j.ID, Epoch: b.Epoch}
-			steps = append(steps, at, at, topology.SlotsSwitch{Job: j.ID, Epoch: b.Epoch}, topology.SlotsResume(at), topology.SlotsRelease(at), topology.SlotsCleaned(at))
-		}
-		step := steps[rng.IntN(len(steps))]
-		next, outcome := topology.Apply(s, s.Epoch+1, topology.Command{Body: step})
+		{Name: "f", DB: new(0), Slot: 610}, {Name: "g", Prefixes: []string{"42:0"}, Slot: 9}, object("h", ":", "4"), object("i", ":", "1", "51"), object("i", ":", "1", "5"),
+		exact("j", 310, "41:0", "7", "11"), exact("j", 620, "41:0", "7", "11", "8"), exact("k", 20, "43", "60:1"), {Name: "l", Kind: topology.RuleSplit, Prefixes: []string{"4"}}}
+	var keys [][]byte
+	for i := range 62 {
+		keys = append(keys, fmt.Append(nil, i), fmt.Append(nil, i, ":0"), fmt.Append(nil, i, ":1"), fmt.Appendf(nil, "{%d}", i))
+	}
+	seen := map[string]int{}
+	for now := range int64(6000) {
+		step, j := randomRuleStep(rng, s, rules)
+		next, outcome := topology.Apply(s, s.Epoch+1, topology.Command{Body: step, At: 1e13 + now})
 		if outcome.Err() != nil {
 			continue
 		}
 		if err := next.CheckInvariants(); err != nil {
 			t.Fatalf("%#v: %v", step, err)
 		}
-		before, after := s.Placement(), next.Placement()
-		for i := range 80 {
-			db, key := i%2, []byte(strconv.Itoa(i/2))
-			was, is := before.Slot(db, key), after.Slot(db, key)
-			_, had := before.Locate(db, key)
-			if _, has := after.Locate(db, key); had != nil && has == nil {
-				if r, _ := s.Rule(j.Rule); slices.ContainsFunc(r.Replaces, func(old topology.FormerRule) bool { return old.Name == had.Name && old.Slot == had.Slot }) {
-					t.Fatalf("%#v: %s has lost its rule while that is widened", step, key)
-				}
+		changing, _ := s.Rule(j.Rule)
+		db, before, after, past := rng.IntN(2), s.Placement(), next.Placement(), next.At(1e13+now).Placement()
+		declared := keys[rng.IntN(len(keys))]
+		scope := after.Scope(nil, db, after.Slot(db, declared), [][]byte{declared})
+		for _, key := range keys {
+			was, had := before.Locate(db, key)
+			is, has := after.Locate(db, key)
+			if had != nil && has == nil && slices.ContainsFunc(changing.Replaces, func(old topology.FormerRule) bool { return old.Name == had.Name && old.Slot == had.Slot }) {
+				t.Fatalf("%#v: %s has lost its rule while that is widened", step, key)
 			}
-			if was != is && next.Stamps.Slots[is] <= s.Stamps.Now {
-				t.Fatalf("%#v: %s went to slot %d without a stamp", step, key, is)
+			if was != is && next.Stamps.Slots[is] <= s.Stamps.Now || past.Slot(db, key) != was {
+				t.Fatalf("%#v: %s went from slot %d to %d without a stamp, or the journal has slot %d", step, key, was, is, past.Slot(db, key))
+			}
+			if scope.Includes(key) && is != after.Slot(db, declared) {
+				t.Fatalf("%#v: the scope %v of %s includes %s, of another slot", step, scope, declared, key)
 			}
 			if from, to := s.Slots[was].Group, next.Slots[is].Group; from != to {
-				if moved++; s.Slots[was].Target != to || !s.RuleKeys(j, from, to)(db, key) || !next.Switched(j, j.Batches[0]) {
+				if seen["moved "+string(changing.Kind)]++; s.Slots[was].Target != to || s.Slots[was].Job != j.ID || !s.RuleKeys(j, from, to)(db, key) || !next.Switched(j, j.Batches[0]) {
 					t.Fatalf("%#v: %s went from group %d to %d without a cutover", step, key, from, to)
 				}
 			}
 		}
-		if r, _ := s.Rule(j.Rule); r.Replaces != nil {
-			widened++
+		if !scope.Includes(declared) && len(next.RuleJobs()) == 0 {
+			t.Fatalf("the scope %v lacks its key %s", scope, declared)
 		}
+		seen["widened"] += min(1, len(changing.Replaces))
+		seen["concurrent"] += min(1, len(next.RuleJobs())/2)
 		s = next
 	}
-	if moved < 100 || widened < 100 {
-		t.Errorf("only %d keys moved, and %d steps widened a rule", moved, widened)
+	for _, event := range []string{"moved ", "moved object", "moved exact", "widened", "concurrent"} {
+		if seen[event] < 5 {
+			t.Errorf("%q happened only %d times", event, seen[event])
+		}
 	}
 }

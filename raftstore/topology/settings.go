@@ -35,6 +35,8 @@ type Setting struct {
 	Name    string
 	Kind    SettingKind
 	Default string
+	// FormerDefault, if not empty, is the default before RuleKindsFormat, which introduced the value Default. Older clusters keep it.
+	FormerDefault string
 	// Choices lists the valid values of a KindChoice.
 	Choices []string
 	// Letters, if not empty, lists the characters allowed in a KindText.
@@ -84,11 +86,12 @@ var definitions = []Setting{
 	{Name: "colocate", Since: 8, Kind: KindChoice, Default: "auto", Choices: []string{"auto", "suggest"},
 		Help: "handling of a request that needs a co-location rule: add the rule (auto), or return an error that names it (suggest); an upgraded cluster starts with suggest"},
 	{Name: "colocate-max-jobs", Since: 8, Kind: KindInt, Default: "60", Min: 1, Max: 1 << 20,
-		Help: "maximum jobs for automatic co-location rules per hour; a long job counts once per 30 seconds"},
+		Help: "maximum jobs for automatic co-location rules per hour, except those for exact keys; a long job counts once per 30 seconds"},
 	{Name: "colocate-max-rules", Since: 8, Kind: KindInt, Default: "100", Min: 1, Max: MaxPrefixes / 2,
-		Help: "maximum number of automatic co-location rules"},
+		Help: "maximum number of automatic co-location rules for prefixes, and of those for exact keys of one kind"},
 	{Name: "colocate-max-share", Since: 8, Kind: KindInt, Default: "25", Min: 1, Max: 100,
-		Help: "maximum size of a new or widened automatic co-location rule, in percent of its server's maxmemory, or else of its host's RAM"},
+		Help: "maximum size of a new or widened automatic co-location rule, in percent of its server's maxmemory or else its host's RAM; " +
+			"unless it is 100, also the percentage by which the rule may make its group larger than the average"},
 	{Name: "down-after", Kind: KindDuration, Default: "3s", Min: int64(500 * time.Millisecond), Max: int64(time.Hour),
 		Help: "time after which a node considers an unreachable server down"},
 	{Name: "drain-delay", Kind: KindDuration, Default: "0", Min: 0, Max: int64(time.Minute),
@@ -177,8 +180,9 @@ var definitions = []Setting{
 		Help: "maximum replication lag at which a replica still serves reads"},
 	{Name: "restart-guard", Kind: KindBool, Default: "yes",
 		Help: "keep replicas from synchronizing with a restarted master, using an ACL user (codis-replica) that exists only in the running master process; requires Redis 6 and permission for ACL SETUSER"},
-	{Name: "script-keys", Since: 6, Kind: KindChoice, Default: "warn", Choices: []string{"allow", "warn", "deny"},
-		Help: "handling of a script that accesses keys outside its slot: ignore it (allow), report it and refuse migrations (warn), or fail the access (deny)"},
+	{Name: "script-keys", Since: 6, Kind: KindChoice, Default: "check", FormerDefault: "warn", Choices: []string{"allow", "warn", "deny", "check"},
+		Help: "handling of a script that accesses keys outside its slot: ignore it (allow), report it from samples and refuse migrations (warn), always fail the access (deny), " +
+			"or fail it only on several groups and until it has its rule (check); an upgraded cluster starts with warn"},
 	{Name: "server-automation", Since: 6, Kind: KindBool, Default: "yes",
 		Help: "let the leader add, move, restart and remove managed servers; no: pause this, but still fail over and restart crashed servers"},
 	{Name: "server-loss", Since: 5, Kind: KindChoice, Default: "error", Choices: []string{"error", "close"},
@@ -198,8 +202,9 @@ var definitions = []Setting{
 		Help: "maximum keys per node tracked for CLIENT TRACKING, summed over clients; excess keys are invalidated"},
 	{Name: "transaction-max-commands", Since: 5, Kind: KindInt, Default: "1000000", Min: 1, Max: 1 << 30,
 		Help: "maximum commands between MULTI and EXEC; a larger transaction is discarded"},
-	{Name: "transactions", Since: 5, Kind: KindChoice, Default: "one-slot", Choices: []string{"one-slot", "split"},
-		Help: "handling of a transaction that spans slots: reject it (one-slot), or run one transaction per group (split)"},
+	{Name: "transactions", Since: 5, Kind: KindChoice, Default: "batch", FormerDefault: "one-slot", Choices: []string{"one-slot", "split", "batch"},
+		Help: "which transactions that span slots run as one transaction per group, without atomicity: none (one-slot), all (split), " +
+			"or those that only read or only write cache entries (batch); an upgraded cluster starts with one-slot"},
 }
 
 // Definitions returns all settings, sorted by name. The caller must not modify the result.

@@ -35,6 +35,9 @@ func (b SettingSet) since() Format {
 		return 7
 	}
 	d, _ := FindSetting(b.Name)
+	if d.FormerDefault != "" && b.Value == d.Default {
+		return RuleKindsFormat
+	}
 	return d.Since
 }
 
@@ -71,20 +74,20 @@ func (b SettingsSet) describe(s *State) string {
 }
 
 func (b SettingSet) apply(s *State, _ Command, _ uint64) *Error {
-	return s.Settings.set([]SettingSet{b})
+	return s.Settings.set([]SettingSet{b}, s.Format)
 }
 
 func (b SettingsSet) apply(s *State, _ Command, _ uint64) *Error {
-	return s.Settings.set(b.Settings)
+	return s.Settings.set(b.Settings, s.Format)
 }
 
 // set applies all changes before checking the settings for mutual consistency.
-func (s Settings) set(list []SettingSet) *Error {
+func (s Settings) set(list []SettingSet, f Format) *Error {
 	if err := CheckSettings(list); err != nil {
 		return asRefusal(err)
 	}
 	for _, one := range list {
-		if d, _ := FindSetting(one.Name); d.Default == one.Value {
+		if d, _ := FindSetting(one.Name); d.DefaultIn(f) == one.Value {
 			delete(s, one.Name)
 		} else {
 			s[one.Name] = one.Value

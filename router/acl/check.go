@@ -121,6 +121,19 @@ func (u *User) KeyPrefixes() []string {
 	return prefixes
 }
 
+// ReadsOnly reports whether the user may change no key. u may be nil.
+func (u *User) ReadsOnly() bool {
+	if u == nil {
+		return false
+	}
+	for c := range (*command.Catalog)(nil).All() {
+		if c.Flags.Has(command.FlagWrite) && u.granted(c) {
+			return !slices.ContainsFunc(u.keys, func(p keyPattern) bool { return p.access&command.AccessWrite != 0 })
+		}
+	}
+	return true
+}
+
 // MayTouchAll reports whether the user may read and write all keys.
 func (u *User) MayTouchAll() bool { return len(u.keys) == 1 && u.keys[0] == allKeys }
 

@@ -1,6 +1,7 @@
 package affinity
 
 import (
+	"bytes"
 	"slices"
 	"strings"
 
@@ -12,15 +13,25 @@ type Demand struct {
 	// Keys holds the request's first keys, as exact prefixes where possible. Family covers all its keys, and similar ones.
 	Keys   []topology.KeyPrefix `json:"keys"`
 	Family []topology.KeyPrefix `json:"family"`
-	// Open is set if a rule for Keys is not enough, because the request has more keys, patterns or undeclared keys.
+	// Names lists all keys of the request. It is nil if they are too many or too long for a RuleExact, or include a pattern.
+	Names []Key `json:"names,omitempty"`
+	// Objects lists the objects that all keys belong to, the outermost first.
+	Objects []Object `json:"objects,omitempty"`
+	// Open is set if a rule for Keys is not enough, because the request has more keys, or undeclared ones.
 	Open bool `json:"open,omitempty"`
 	// Script is set for a script, which is likely to use undeclared keys of the same family.
 	Script bool `json:"script,omitempty"`
 	// Undeclared is set if it is known to.
 	Undeclared bool `json:"undeclared,omitempty"`
-	// Shape is what follows the first segment of the first key, up to an ID. It is empty if that is only delimiters.
+	// Splittable is set for a transaction that could run separately on each group.
+	Splittable bool `json:"splittable,omitempty"`
+	// Shape is ignored.
+	//
+	// Deprecated: the leader compares Keys with its rules.
 	Shape string `json:"shape,omitempty"`
-	// Waiting counts other requests of the family that have no rule yet.
+	// Waiting is ignored.
+	//
+	// Deprecated: the leader counts the rules that it has added.
 	Waiting int `json:"waiting,omitempty"`
 	Origin
 }
@@ -30,6 +41,8 @@ type Origin struct {
 	Command string `json:"command"`
 	Client  string `json:"client"`
 	Reach   Reach  `json:"reach"`
+	// ReadOnly is set if the user may not write.
+	ReadOnly bool `json:"read_only,omitempty"`
 }
 
 // Reach lists the prefixes under which a user may access every key. It is nil for a user who may access all keys.
@@ -77,17 +90,15 @@ func (r Reach) clip(prefixes []topology.KeyPrefix) (within []topology.KeyPrefix)
 
 // NewDemand returns the demand for a use. It does not retain the key names.
 func NewDemand(u Use, origin Origin) Demand {
-	d := Demand{Origin: origin, Family: Record(nil).With(u)[0].Keys, Open: u.Kind == topology.AffinityScript, Undeclared: u.Kind == topology.AffinityScript}
-	first := stem(printable(topology.HashTag(u.Keys[0].Name)))
-	if shape := first[len(firstSegment(first)):]; strings.TrimFunc(shape, isDelimiter) != "" {
-		d.Shape = shape
-	}
+	undeclared := u.Kind == topology.AffinityScript
+	d := Demand{Origin: origin, Family: familyOfKeys(u), Names: namesOfKeys(u.Keys), Objects: objectsOf(u.Keys), Open: undeclared, Undeclared: undeclared,
+		Splittable: u.Kind == topology.AffinityTransaction || u.Kind == topology.AffinityBatch}
 	for _, key := range u.Keys {
 		tag := topology.HashTag(key.Name)
-		p := topology.KeyPrefix{DB: key.DB, Prefix: printable(tag)}
-		if len(tag) == 0 || len(tag) < len(key.Name) && !origin.Reach.ownsTag(tag) {
+		p := topology.KeyPrefix{DB: key.DB, Prefix: ruleText(tag)}
+		if len(tag) < len(key.Name) && !origin.Reach.ownsTag(tag) {
 			d.Open = true
-		} else if len(p.Prefix) == len(tag) {
+		} else if len(p.Prefix) == len(tag) && len(tag) > 0 && !key.Prefix {
 			p.Prefix += topology.Exact
 		}
 		if !slices.Contains(d.Keys, p) {
@@ -102,11 +113,38 @@ func NewDemand(u Use, origin Origin) Demand {
 	return d
 }
 
+// namesOfKeys returns the value of Demand.Names.
+func namesOfKeys(keys []Key) (names []Key) {
+	for _, key := range keys {
+		if slices.ContainsFunc(names, func(k Key) bool { return k.DB == key.DB && bytes.Equal(k.Name, key.Name) }) {
+			continue
+		}
+		if key.Prefix || key.Name == nil || len(names) == maxPrefixes || len(key.Name) > topology.MaxExactLength || len(topology.ExactKey(key.Name)) > topology.MaxExactLength {
+			return nil
+		}
+		names = append(names, Key{DB: key.DB, Name: bytes.Clone(key.Name)})
+	}
+	return names
+}
+
+// Overlaps reports whether a rule matches some of the demand's keys.
+func (d Demand) Overlaps(r topology.Rule) bool {
+	keys := d.Keys
+	if d.Open && d.Names == nil {
+		keys = d.Family
+	}
+	return r.Kind != topology.RuleSplit && overlap(keys, keysOf(r))
+}
+
 // Recorded returns the demands of the recorded traffic, for a cluster that is about to get its second group.
 func Recorded(state *topology.State, record Record) (list []Demand) {
 	for _, a := range record {
-		if a.Kind != kindUnchecked && a.Kind != topology.AffinityRuled && !ignored(a, state.Settings) {
-			list = append(list, Demand{Keys: a.Keys, Family: a.Keys, Open: true, Origin: Origin{Command: "recorded traffic", Reach: a.Reach}})
+		if a.Kind != kindUnchecked && a.Kind != topology.AffinityRuled && !ignored(a, state) {
+			d := Demand{Keys: a.Keys, Family: a.Keys, Open: true, Origin: Origin{Command: "recorded traffic", Reach: a.Reach}}
+			if a.Separator != "" {
+				d.Objects = []Object{{Prefix: a.Keys[0].Prefix, Separator: a.Separator}}
+			}
+			list = append(list, d)
 		}
 	}
 	return list

@@ -10,196 +10,246 @@ import (
 )
 
 const (
-	// narrowRequests is the number of similar requests that get rules for exactly their keys. The next one gets their family.
+	// narrowRequests is the number of requests with other IDs that get rules for exactly their keys. The next one gets their prefix.
 	narrowRequests = 2
-	// manyAlike is the number of requests after which the next one gets its database, if their keys have no namespace, or differ only in
-	// their first segment, which then is a name.
+	// manyAlike replaces narrowRequests for keys that differ in a name, because these may be a few unrelated keys.
 	manyAlike = 8
 )
 
 var (
 	errBeyondReach = errors.New("the rule would reach beyond this user's key patterns")
+	errReadOnly    = errors.New("a user who may only read gets no rule for a database")
 	errApart       = errors.New("the keys belong to separate rules that cannot be merged automatically")
 )
 
 // Step is the next automatic rule that a Demand needs.
 type Step struct {
-	// Rule replaces the automatic rules that it overlaps. Its Slot is meaningful only if Pinned is set.
+	// Rule replaces the automatic rules of its kind that it overlaps. Its Slot is meaningful only if Pinned is set.
 	Rule topology.Rule
-	// Pinned is set if the rule must share the slot of another one.
+	// Pinned is set if the rule must have that slot.
 	Pinned bool
+	// Homes lists the slots that the rule should have, if one of them has room, because related keys are there.
+	Homes []int
+	// Wider, if not nil, is the rule that a RuleExact's family will need if the traffic repeats.
+	Wider *Option
 }
 
-// Plan returns the next step toward one slot for a demand's keys, or nil if they have one. The error explains why there can be no
-// automatic rule. No rule may be partly in effect.
+// Option is a step, or the reason why the state rules it out.
+type Option struct {
+	Step
+	Err error
+}
+
+// Plan returns the first possible step among the Options of a demand, or nil if its keys have one slot. The error explains why there can
+// be no automatic rule.
+func Plan(s *topology.State, p *topology.Placement, d Demand) (*Step, error) {
+	var reasons Reasons
+	for _, o := range Options(s, p, d) {
+		if o.Err == nil {
+			return &o.Step, nil
+		}
+		reasons.Add(o.Err)
+	}
+	return nil, reasons.Err()
+}
+
+// Reasons collects why options were refused.
+type Reasons []error
+
+// Add adds a reason, unless it is already listed.
+func (r *Reasons) Add(err error) {
+	if !slices.ContainsFunc(*r, func(listed error) bool { return listed.Error() == err.Error() }) {
+		*r = append(*r, err)
+	}
+}
+
+// Err returns all reasons as one error, or nil if there are none.
+func (r Reasons) Err() error {
+	switch len(r) {
+	case 0:
+		return nil
+	case 1:
+		return r[0]
+	}
+	return fmt.Errorf("%w, and %w", r[0], r[1:].Err())
+}
+
+// planning is a demand and the state for which its rules are planned.
+type planning struct {
+	Demand
+	state     *topology.State
+	placement *topology.Placement
+	// unchecked is set for a script whose undeclared keys can go unnoticed. It needs a generous rule that stays.
+	unchecked bool
+}
+
+func newPlanning(s *topology.State, p *topology.Placement, d Demand) planning {
+	pl := planning{d, s, p, (d.Script || d.Undeclared) && s.Setting("script-keys") != "check"}
+	if pl.unchecked {
+		pl.Family = d.generous()
+	}
+	return pl
+}
+
+// Options returns the rules that could come next for a demand, the best first, or nil if its keys have one slot. No rule that the demand
+// Overlaps may be partly in effect. The order is: a rule for objects, the prefixes that the traffic has repeated, exactly the request's
+// keys, any prefixes that cover them, and the database.
 //
 // An automatic rule applies to one database. It never replaces an operator's rule, or one beyond the user's reach, but shares its slot.
-func Plan(s *topology.State, p *topology.Placement, d Demand) (*Step, error) {
-	if placed(d.Family, p) || !d.Open && placed(d.Keys, p) {
-		return nil, nil
+func Options(s *topology.State, p *topology.Placement, d Demand) (options []Option) {
+	pl := newPlanning(s, p, d)
+	if pl.satisfied() {
+		return nil
 	}
-	want, err := d.prefixes(s)
-	if err != nil || placed(want, p) {
-		return nil, err
-	}
-	var open []topology.KeyPrefix
-	var pins []int
-	for _, key := range want {
-		if rule := p.Covering(key.DB, []byte(key.Prefix)); rule != nil && !d.mayReplace(*rule) {
-			pins = append(pins, rule.Slot)
-		} else {
-			open = append(open, key)
+	add := func(o *Option) {
+		if o != nil {
+			options = append(options, *o)
 		}
 	}
-	for len(open) > 0 {
-		n := 1 + slices.IndexFunc(append(open[1:len(open):len(open)], topology.KeyPrefix{DB: anyDB}), func(k topology.KeyPrefix) bool { return k.DB != open[0].DB })
-		rule, replaced, err := d.merge(s, open[:n])
-		if err != nil {
-			return nil, err
-		}
-		open, pins = open[n:], append(pins, sharedSlots(s, replaced)...)
-		if len(replaced) == 1 && coversAll(keysOf(replaced[0]), keysOf(rule)) && (len(pins) == 0 || pins[0] == replaced[0].Slot) {
-			pins = append(pins, replaced[0].Slot) // the next database's rule joins this one
-			continue
-		}
-		if len(slices.Compact(pins)) > 1 {
-			break
-		}
-		step := &Step{Rule: rule, Pinned: len(pins) > 0}
-		if step.Pinned {
-			step.Rule.Slot = pins[0]
-		}
-		return step, d.checkLimits(s, rule, replaced)
+	add(pl.objectOption())
+	family, repeated := pl.family()
+	exact := pl.exactOption(family)
+	// A script's next call is likely to use other keys. A rule for one object is the evidence that a rule for all of them needs.
+	urgent := repeated || pl.unchecked || pl.Open && len(pl.Objects) == 0
+	if hasDatabase(family) {
+		urgent = repeated && exact == nil
 	}
-	return nil, errApart
+	if urgent = urgent && len(pl.Reach.clip(family)) > 0; urgent {
+		add(pl.prefixOption(family, family))
+	}
+	if add(exact); exact == nil && pl.mayBeNarrow() {
+		add(pl.prefixOption(d.Keys, family))
+	}
+	if !urgent {
+		add(pl.prefixOption(family, family))
+	}
+	return options
 }
 
-// prefixes returns what the rules should cover: the request's own keys at first, and their family once such requests repeat.
-func (d Demand) prefixes(s *topology.State) ([]topology.KeyPrefix, error) {
-	family, earlier := d.widen(s)
-	narrow := !d.Open && earlier+d.Waiting < narrowRequests && (!d.Script || hasDatabase(family))
-	if family = d.Reach.clip(family); !narrow && coversAll(family, d.Keys) {
-		return family, nil
+// generous returns the demand's family, widened to the namespaces of its keys.
+func (d Demand) generous() []topology.KeyPrefix {
+	var keys []Key
+	for _, p := range d.Family {
+		keys = append(keys, Key{DB: p.DB, Name: []byte(strings.TrimSuffix(p.Prefix, topology.Exact))})
 	}
-	// The user has passed the check for an exact key.
-	if d.Open || slices.ContainsFunc(d.Keys, func(p topology.KeyPrefix) bool { return !isExact(p.Prefix) && !d.Reach.includes(p.Prefix) }) {
-		return nil, errBeyondReach
+	if wide := d.Reach.clip(generalize(keys)); coversAll(wide, d.Family) && !hasDatabase(wide) {
+		return wide
 	}
-	return d.Keys, nil
+	return d.Family
 }
 
-// widen returns the demand's family as a Record of the automatic rules' families would widen it, and how many requests those rules
-// have served. Families that are whole databases count only for each other.
-func (d Demand) widen(s *topology.State) (family []topology.KeyPrefix, earlier int) {
-	var record Record
-	var requests []int
-	unqualified, shaped := 0, 0
-	for _, r := range s.Rules {
-		if keys := familyOf(r); keys != nil && hasDatabase(keys) == hasDatabase(d.Family) {
-			record, requests = append(record, topology.Affinity{Keys: keys}), append(requests, r.Auto.Requests)
-			if keys[0].DB == d.Family[0].DB && (Suggestion{keys: keys}).unqualified() {
-				unqualified += r.Auto.Requests
-			}
-			if keys[0].DB == d.Family[0].DB && d.Shape != "" && r.Auto.Shape == d.Shape {
-				shaped++
-			}
+// satisfied reports whether the rules already put the demand's keys in one slot.
+func (pl planning) satisfied() bool {
+	p, family := pl.placement, pl.withinReach(pl.Family)
+	switch {
+	case placed(pl.Family, p), family != nil && placed(family, p), pl.mayBeNarrow() && placed(pl.Keys, p), pl.hasObjectRule():
+		return true
+	case pl.Names == nil:
+		return false
+	case !pl.Undeclared:
+		return Use{Keys: pl.Names}.Slot(p) != SeveralSlots
+	}
+	first := pl.Names[0]
+	return !pl.unchecked && !slices.ContainsFunc(pl.Names, func(k Key) bool {
+		return !p.Scope(nil, k.DB, p.Slot(first.DB, first.Name), [][]byte{first.Name}).Includes(k.Name)
+	})
+}
+
+// mayBeNarrow reports whether a rule for the demand's Keys is enough for the request.
+func (pl planning) mayBeNarrow() bool {
+	listsAll := !pl.Open || pl.Undeclared && !pl.unchecked && len(pl.Keys) < maxPrefixes
+	// The user has passed the check for a declared key.
+	permitted := !slices.ContainsFunc(pl.Keys, func(p topology.KeyPrefix) bool {
+		return (pl.Open || !isExact(p.Prefix)) && !pl.Reach.includes(p.Prefix)
+	})
+	return listsAll && permitted && !hasDatabase(pl.Keys)
+}
+
+// family returns the prefixes that would cover the demand and similar ones, and reports whether the traffic has repeated them.
+func (pl planning) family() (prefixes []topology.KeyPrefix, isRepeated bool) {
+	for _, p := range pl.Family {
+		prefixes = append(prefixes, repeatedPrefix(pl.state.Rules, p))
+	}
+	var repeated []topology.KeyPrefix
+	for _, key := range pl.Keys {
+		repeated = append(repeated, repeatedPrefix(pl.state.Rules, key))
+	}
+	if isRepeated = !slices.Equal(repeated, pl.Keys); isRepeated && !pl.Open {
+		prefixes = repeated
+	} else if isRepeated {
+		prefixes = append(prefixes, repeated...)
+	}
+	return minimal(prefixes), isRepeated
+}
+
+// newRule returns an automatic rule without prefixes.
+func (pl planning) newRule(kind topology.RuleKind, db int, family []topology.KeyPrefix) topology.Rule {
+	auto := &topology.Automatic{Command: pl.Command, Client: pl.Client, Requests: 1, Undeclared: pl.Undeclared,
+		Splittable: pl.Splittable && pl.state.Format >= topology.RuleKindsFormat}
+	for _, p := range family {
+		if p.DB == db {
+			auto.Family = append(auto.Family, p.Prefix)
 		}
 	}
-	if !spansDatabases(d.Family) && (shaped >= manyAlike || unqualified >= manyAlike && (Suggestion{keys: d.Family}).unqualified()) {
-		return []topology.KeyPrefix{{DB: d.Family[0].DB}}, manyAlike
-	}
-	merged := Record(nil).Merge(append(slices.Clone(record), topology.Affinity{Keys: d.Family}))
-	family = merged[slices.IndexFunc(merged, func(a topology.Affinity) bool { return coversAll(a.Keys, d.Family) })].Keys
-	for i, a := range record {
-		if overlap(a.Keys, family) {
-			earlier += requests[i]
-		}
-	}
-	return family, earlier
+	return topology.Rule{Name: freeName(fmt.Sprint("auto-", pl.state.Epoch), namesOf(pl.state)), DB: &db, Kind: kind, Auto: auto}
 }
 
 // mayReplace reports whether the demand may widen or move a rule.
 func (d Demand) mayReplace(r topology.Rule) bool {
-	return r.Auto != nil && len(r.Prefixes) > 0 && !slices.ContainsFunc(r.Prefixes, func(p string) bool {
+	return r.Auto != nil && len(r.Prefixes) > 0 && !slices.ContainsFunc(r.Literals(), func(p string) bool {
 		return !d.Reach.includes(p) && !slices.Contains(d.Keys, topology.KeyPrefix{DB: *r.DB, Prefix: p})
 	})
 }
 
-// merge returns one rule for prefixes of one database and for the rules that they overlap.
-func (d Demand) merge(s *topology.State, keys []topology.KeyPrefix) (rule topology.Rule, replaced []topology.Rule, _ error) {
-	db, all := keys[0].DB, slices.Clone(keys)
-	auto := &topology.Automatic{Command: d.Command, Client: d.Client, Requests: 1, Undeclared: d.Undeclared, Shape: d.Shape}
-	family := slices.DeleteFunc(slices.Clone(d.Family), func(p topology.KeyPrefix) bool { return p.DB != db })
-	for _, old := range s.Rules {
-		switch {
-		case !overlap(keys, keysOf(old)), old.DB == nil && hasDatabase(keys): // a database rule takes precedence
-		case !d.mayReplace(old):
-			return rule, nil, fmt.Errorf("the rule would overlap rule %s", old.Name)
-		default:
-			replaced, all, family = append(replaced, old), append(all, keysOf(old)...), append(family, familyOf(old)...)
-			auto.Requests += old.Auto.Requests
-		}
-	}
-	rule = topology.Rule{Name: freeName(fmt.Sprint("auto-", s.Epoch), namesOf(s)), DB: &db, Auto: auto}
-	if len(replaced) > 0 {
-		rule.Name = replaced[0].Name
-	}
-	for _, p := range minimal(all) {
-		if p.Prefix != "" {
-			rule.Prefixes = append(rule.Prefixes, p.Prefix)
-		}
-	}
-	for _, p := range Record(nil).Merge(Record{{Keys: minimal(family)}})[0].Keys {
-		auto.Family = append(auto.Family, p.Prefix)
-	}
-	return rule, replaced, nil
-}
-
-// sharedSlots returns the slots that the given rules share with others. Some traffic depends on that, so they must keep them.
-func sharedSlots(s *topology.State, rules []topology.Rule) (slots []int) {
-	for _, other := range s.Rules {
-		if !slices.ContainsFunc(rules, func(r topology.Rule) bool { return r.Name == other.Name }) &&
-			slices.ContainsFunc(rules, func(r topology.Rule) bool { return r.Slot == other.Slot }) {
-			slots = append(slots, other.Slot)
-		}
-	}
-	return slots
-}
-
 // checkLimits returns an error if an operator has declined the rule, or if there would be too many.
-func (d Demand) checkLimits(s *topology.State, rule topology.Rule, replaced []topology.Rule) error {
-	for _, f := range s.Declined {
-		// Narrower rules may follow a deleted database rule, and wider ones may include the keys of a deleted prefix rule.
-		keys := keysOf(topology.Rule{DB: f.DB, Prefixes: f.Prefixes})
-		if slices.ContainsFunc(keys, func(p topology.KeyPrefix) bool {
-			return p.Prefix == "" && p.DB == *rule.DB && len(rule.Prefixes) == 0 ||
-				p.Prefix != "" && (p.DB == *rule.DB || p.DB == anyDB) && slices.Contains(rule.Prefixes, p.Prefix) && !coveredBy(replaced, *rule.DB, p.Prefix)
-		}) || len(f.Prefixes) > 0 && slices.ContainsFunc(d.Keys, func(k topology.KeyPrefix) bool {
-			return covers(keys, k.DB, k.Prefix) && !coveredBy(s.Rules, k.DB, k.Prefix)
-		}) {
+func (pl planning) checkLimits(rule topology.Rule, replaced []topology.Rule) error {
+	for _, f := range pl.state.Declined {
+		if pl.declines(f.Rule(), rule) {
 			return fmt.Errorf("an operator has deleted rule %s, or cancelled its job", f.Name)
 		}
 	}
-	rules, prefixes := 1-len(replaced), len(rule.Prefixes)
-	for _, r := range replaced {
-		prefixes -= len(r.Prefixes)
-	}
-	for _, r := range s.Rules {
-		if r.Auto != nil {
-			rules, prefixes = rules+1, prefixes+len(r.Prefixes)
+	isExactRule := rule.Kind == topology.RuleExact
+	rules, prefixes := 0, len(rule.Prefixes)
+	for _, r := range pl.state.Rules {
+		isReplaced := slices.ContainsFunc(replaced, func(old topology.Rule) bool { return old.Name == r.Name })
+		if r.Auto == nil || isReplaced || (r.Kind == topology.RuleExact) != isExactRule {
+			continue
+		}
+		if prefixes += len(r.Prefixes); !isExactRule || sameFamily(r, rule) {
+			rules++
 		}
 	}
-	if limit := s.Settings.Int("colocate-max-rules"); rules > limit && len(replaced) == 0 {
-		return fmt.Errorf("there are already %d automatic rules (colocate-max-rules)", rules-1)
-	}
-	if prefixes > topology.MaxPrefixes/2 { // leave the rest to operators
+	full := rules >= pl.state.Settings.Int("colocate-max-rules") && len(replaced) == 0
+	switch {
+	case full && isExactRule:
+		return fmt.Errorf("%d such requests already have a rule for their exact keys (colocate-max-rules)", rules)
+	case full:
+		return fmt.Errorf("there are already %d automatic rules (colocate-max-rules)", rules)
+	case isExactRule && prefixes > topology.MaxExactKeys:
+		return fmt.Errorf("automatic rules may have at most %d exact keys", topology.MaxExactKeys)
+	case !isExactRule && prefixes > topology.MaxPrefixes/2: // leave the rest to operators
 		return fmt.Errorf("automatic rules may have at most %d prefixes", topology.MaxPrefixes/2)
 	}
 	return nil
 }
 
-func coveredBy(rules []topology.Rule, db int, prefix string) bool {
-	return slices.ContainsFunc(rules, func(r topology.Rule) bool { return covers(keysOf(r), db, prefix) })
+// declines reports whether a rule that an operator has deleted rules out a new one. Narrower kinds of rules may follow it, and a wider
+// rule may include its keys if other traffic needs that.
+func (pl planning) declines(deleted, rule topology.Rule) bool {
+	switch {
+	case deleted.Kind != rule.Kind && deleted.Kind != topology.RuleExact:
+		return false
+	case len(deleted.Prefixes) == 0:
+		return len(rule.Prefixes) == 0 && *deleted.DB == *rule.DB
+	}
+	return slices.ContainsFunc(pl.Keys, func(k topology.KeyPrefix) bool {
+		return covers(keysOf(deleted), k.DB, k.Prefix) && pl.placement.Covering(k.DB, []byte(k.Prefix)) == nil
+	})
+}
+
+// sameFamily reports whether two automatic rules serve requests that differ only in an ID or name.
+func sameFamily(a, b topology.Rule) bool {
+	return *a.DB == *b.DB && slices.ContainsFunc(a.Auto.Family, func(p string) bool { return !isExact(p) && slices.Contains(b.Auto.Family, p) })
 }
 
 // familyOf returns the family of an automatic rule, or nil for an operator's.

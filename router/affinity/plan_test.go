@@ -17,7 +17,8 @@ import (
 // planner plays the leader of a cluster in which no keys have to move.
 type planner struct {
 	*topology.State
-	jobs int
+	// scans counts the jobs that scan the servers.
+	scans int
 }
 
 func newPlanner() *planner {
@@ -47,21 +48,34 @@ func (p *planner) serve(t *testing.T, d Demand) error {
 		}
 		if !step.Pinned {
 			step.Rule.Slot, _ = p.SlotForRule(1)
+			step.Rule.Slot = append(step.Homes, step.Rule.Slot)[0]
 		}
-		p.apply(t, topology.RuleAdd{Rule: step.Rule, Replace: true})
-		p.jobs++
+		if p.apply(t, topology.RuleAdd{Rule: step.Rule, Replace: true}); step.Rule.Kind != topology.RuleExact {
+			p.scans++
+		}
 	}
 	t.Fatalf("demand %+v does not converge: %s", d, p)
 	return nil
 }
 
-// String lists the rules by slot.
+// String lists the rules by slot, without those for exact keys that no longer place any.
 func (p *planner) String() string {
 	bySlot := map[int][]string{}
 	for _, r := range p.Rules {
 		text := strings.Join(r.Prefixes, " ")
 		if text == "" {
 			text = "*"
+		} else if r.Kind == topology.RuleObject {
+			bySlot[-1-len(bySlot)] = []string{text + "ID" + r.Separator}
+			continue
+		} else if r.Kind == topology.RuleExact {
+			if !slices.ContainsFunc(r.Keys(), func(key string) bool {
+				_, by := p.Placement().Locate(*r.DB, []byte(key))
+				return by.Name == r.Name
+			}) {
+				continue
+			}
+			text = "=" + strings.Join(r.Keys(), ",")
 		}
 		if r.DB != nil && *r.DB > 0 {
 			text = fmt.Sprintf("%d/(%s)", *r.DB, text)
@@ -86,7 +100,7 @@ func useOf(keys ...string) Use {
 			db, _ = strconv.Atoi(number)
 			key = name
 		}
-		u.Keys = append(u.Keys, Key{db, []byte(key)})
+		u.Keys = append(u.Keys, Key{DB: db, Name: []byte(key)})
 	}
 	return u
 }
@@ -94,39 +108,49 @@ func useOf(keys ...string) Use {
 func TestPlan(t *testing.T) {
 	// A step is a request, or changes the rules, the user or the limit. A request may end with the reason for its refusal.
 	for _, c := range []struct{ name, steps, want string }{
-		{"one request gets its keys", "keys 1 2", "1{} 2{}"},
-		{"the same request needs nothing more", "keys a:1 a:2, keys a:2 a:1, keys a:1 a:2", "a:1{} a:2{}"},
-		{"a second one extends the rule", "keys a:1 a:2, keys a:2 a:3", "a:1{} a:2{} a:3{}"},
+		{"one request gets its keys", "keys 1 2", "=1,2"},
+		{"the same request needs nothing more", "keys a:1 a:2, keys a:2 a:1, keys a:1 a:2", "=a:1,a:2"},
+		{"a second one joins the rule", "keys a:1 a:2, keys a:2 a:3", "=a:1,a:2 + =a:3"},
 		{"the third gets the family", "keys a:1 a:2, keys a:3 a:4, keys a:5 a:6", "a:"},
-		{"unrelated requests stay narrow", "keys a b, keys c d, keys 1 2, keys e:1 e:2", "1{} 2{} | a{} b{} | c{} d{} | e:1{} e:2{}"},
-		{"keys that start with an ID get the database", "script bull:a:x bull:a:y, keys 1 2, keys 3 4, keys 5 6", "*"},
-		{"another family does not count as a repetition", "script bull:a:x bull:a:y, keys 1 2", "1{} 2{} | bull:a:"},
-		{"siblings converge", "keys u:ann:a u:ann:b, keys u:bob:a u:bob:b, keys u:eve:a u:eve:b, keys u:joe:a u:joe:b", "u:"},
-		{"words converge", "keys a b, keys c d, keys e f, keys g h, keys i j, keys k l, keys m n, keys o p, keys q r", "*"},
-		{"names converge", "keys a:in a:out, keys b:in b:out, keys c:in c:out, keys d:in d:out, keys e:in e:out, keys f:in f:out, keys g:in g:out, keys h:in h:out, keys i:in i:out", "*"},
-		{"namespaces do not", "script a:1 a:2, script b:1 b:2, script c:1 c:2, script d:1 d:2, script e:1 e:2, script f:1 f:2, script g:1 g:2, script h:1 h:2, script i:1 i:2", "a: | b: | c: | d: | e: | f: | g: | h: | i:"},
+		{"unrelated requests stay narrow", "keys a b, keys c d, keys 1 2, keys e:1 e:2", "=1,2 | =a,b | =c,d | =e:1,e:2"},
+		{"the database is the last resort", "limit 3, keys 1 2, keys 3 4, keys 5 6", "=1,2 | =3,4 | =5,6"},
+		{"it follows when exact keys are exhausted", "limit 3, keys 1 2, keys 3 4, keys 5 6, keys 7 8", "*"},
+		{"or when they cannot help", "keys {1}a {2}a, keys {3}a {4}a, keys {5}a {6}a", "*"},
+		{"a reader gets no database", "limit 1, reader, keys 1 2, keys 3 4 !may only read", "=1,2"},
+		{"an object and its parts", "keys user:7 user:7:tags", "user:ID:"},
+		{"another separator", "keys cart.7 cart.7.items", "cart.ID."},
+		{"parts need a second object", "keys user:7:name user:7:tags", "=user:7:name,user:7:tags"},
+		{"which shows that the ID varies", "keys user:7:name user:7:tags, keys user:8:name user:8:tags", "=user:7:name,user:7:tags | user:ID:"},
+		{"a version is not an object", "keys v:1:a v:1:b, keys v:1:c v:1:d", "=v:1:a,v:1:b + =v:1:c,v:1:d"},
+		{"the inner object of a tenant", "keys t:1:user:7 t:1:user:7:tags", "t:1:user:ID:"},
+		{"named objects", "keys u:ann:a u:ann:b, keys u:bob:a u:bob:b, keys u:eve:a u:eve:b, keys u:joe:a u:joe:b",
+			"=u:ann:a,u:ann:b | =u:bob:a,u:bob:b | =u:eve:a,u:eve:b | u:ID:"},
+		{"two objects of one rule", "keys u:1 u:1:a, keys u:1 u:2", "=u:1,u:2 | u:ID:"},
 		{"a tag beyond the user's patterns is refused", "user t:, keys t:{x} t:{y} !key patterns, keys t:{t:x} t:{t:y}", "t:x{} t:y{}"},
 		{"a tag in the user's patterns is allowed", "user t:{x} {y}, keys t:{x}1 {y}2", "x{} y{}"},
 		{"a tag stands for its keys", "keys x{a}y {b}", "a{} b{}"},
-		{"a script gets its family", "script q:1 q:2", "q:"},
-		{"a script does not start with a database", "script 1 2", "1{} 2{}"},
-		{"undeclared keys may need the database", "undeclared 1 2", "*"},
-		{"databases share a slot", "keys a:1 a:2, keys 1/b:1 1/b:2, keys a:1 1/b:1", "1/(b:) + a:"},
-		{"a database rule is joined", "undeclared 1 2, keys k 1/k", "* + 1/(k{})"},
-		{"an operator's rule is joined", "add jobs:, keys jobs:1 done:1", "done:1{} + jobs:"},
+		{"a checked script gets its keys", "script q:1 q:2", "=q:1,q:2"},
+		{"its undeclared keys get their family", "undeclared q:1 q:2", "q:"},
+		{"an unchecked script gets its family", "warn, script bull:a:x bull:a:y", "bull:a:"},
+		{"a script does not start with a database", "warn, script 1 2", "1{} 2{}"},
+		{"unchecked undeclared keys may need the database", "warn, undeclared 1 2", "*"},
+		{"databases share a slot", "keys a:1 a:2, keys 1/b:1 1/b:2, keys a:1 1/b:1", "1/(=b:1,b:2) + =a:1,a:2"},
+		{"a database rule is joined", "warn, undeclared 1 2, keys k 1/k", "* + 1/(=k)"},
+		{"an operator's rule is joined", "add jobs:, keys jobs:1 done:1", "=done:1 + jobs:"},
 		{"a joined rule keeps its slot", "add jobs:, keys jobs:1 done:1, keys done:1 done:2, keys done:3 done:4", "done: + jobs:"},
 		{"operators' rules are not merged", "add a:, add b:, keys a:1 b:1 !separate rules", "a: | b:"},
-		{"an operator's rule is not widened", "add a:1, script a:2 a:3 !overlap rule", "a:1"},
-		{"an operator's rule replaces automatic ones", "keys a:1 a:2, keys a:3 a:4, add a:", "a:"},
-		{"a deleted rule does not return", "script a:1 a:2, del, script a:1 a:2 !deleted, keys a:3 b:1 !deleted, keys b:1 b:2", "b:1{} b:2{}"},
-		{"deleted keys do not block their family", "keys a:1 a:2, del, keys a:1 a:2 !deleted, script a:3 a:4", "a:"},
-		{"narrower rules follow a deleted database", "undeclared 1 2, del, undeclared 1 2 !deleted, script a:1 a:2", "a:"},
-		{"an operator can add it again", "script a:1 a:2, del, add a:, keys a:1 b:1", "a: + b:1{}"},
-		{"a user's patterns clip the family", "user t:42:, script t:42:a t:42:b", "t:42:"},
-		{"they also clip a database", "user 1 2, undeclared 11 22", "1 2"},
-		{"other patterns allow only the keys", "user, keys a:1 a:2, keys a:3 a:4, keys a:5 a:6, undeclared a:7 a:8 !key patterns", "a:1{} a:2{} | a:3{} a:4{} | a:5{} a:6{}"},
-		{"a user does not move the keys of others", "script a:1 b:1, user a: c:, script a:1 c:1", "a: b: + c:"},
-		{"the number is limited", "limit 2, keys a:1 a:2, keys b:1 b:2, keys c:1 c:2 !colocate-max-rules, keys a:2 a:3", "a:1{} a:2{} a:3{} | b:1{} b:2{}"},
+		{"an operator's rule is not widened", "warn, add a:1, script a:2 a:3", "a:1 | a:2{} a:3{}"},
+		{"an operator's rule overrides automatic ones", "keys a:1 a:2, keys a:3 a:4, add a:", "a:"},
+		{"a deleted rule does not return", "undeclared a:1 a:2, del, keys b:1 b:2, keys a:1 a:2, keys a:3 a:4, keys a:5 a:6",
+			"=a:1,a:2 | =a:3,a:4 | =a:5,a:6 | =b:1,b:2"},
+		{"nor do deleted keys", "keys a:1 a:2, del, keys a:1 a:2 !deleted, undeclared a:3 a:4", "a:"},
+		{"narrower rules follow a deleted database", "warn, undeclared 1 2, del, undeclared 1 2 !deleted, script a:1 a:2", "a:"},
+		{"an operator can add it again", "undeclared a:1 a:2, del, add a:, keys a:1 b:1", "=b:1 + a:"},
+		{"a user's patterns clip the family", "warn, user t:42:, script t:42:a t:42:b", "t:42:"},
+		{"they also clip a database", "warn, user 1 2, undeclared 11 22", "1 2"},
+		{"other patterns allow only the keys", "user, keys a:1 a:2, keys a:3 a:4, keys a:5 a:6, undeclared a:7 a:8 !key patterns", "=a:1,a:2 | =a:3,a:4 | =a:5,a:6"},
+		{"a user does not move the keys of others", "warn, script a:1 b:1, user a: c:, script a:1 c:1", "a: b: + c:"},
+		{"the number is limited", "limit 2, undeclared a:1 a:2, undeclared b:1 b:2, undeclared c:1 c:2, keys {x} {y} !colocate-max-rules", "=c:1,c:2 | a: | b:"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p, origin := newPlanner(), Origin{}
@@ -140,11 +164,19 @@ func TestPlan(t *testing.T) {
 					p.apply(t, topology.RuleDel{Name: p.Rules[0].Name, Decline: true})
 				case "user":
 					origin.Reach = args[1:]
+				case "warn":
+					p.apply(t, topology.SettingSet{Name: "script-keys", Value: "warn"})
+				case "reader":
+					origin.ReadOnly = true
 				case "limit":
 					p.apply(t, topology.SettingSet{Name: "colocate-max-rules", Value: args[1]})
 				default:
-					d := NewDemand(useOf(args[1:]...), origin)
-					d.Script, d.Open = args[0] == "script", args[0] == "undeclared"
+					use := useOf(args[1:]...)
+					if args[0] == "undeclared" {
+						use.Kind = topology.AffinityScript
+					}
+					d := NewDemand(use, origin)
+					d.Script = args[0] != "keys"
 					if err := p.serve(t, d); (err == nil) != (refusal == "") || err != nil && !strings.Contains(err.Error(), refusal) {
 						t.Fatalf("%s: got %v, want %q; the rules are %s", step, err, refusal, p)
 					}
@@ -187,7 +219,9 @@ func TestRecordedRulesStayWithinReach(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				r.ObserveWithin(useOf(prefix+"1", prefix+"2"), user)
+				for i := range manyAlike {
+					r.ObserveWithin(useOf(fmt.Sprint(prefix, 2*i), fmt.Sprint(prefix, 2*i+1)), user)
+				}
 			}
 			var saved Record
 			if text, _ := json.Marshal(r.Unsaved()); json.Unmarshal(text, &saved) != nil || len(saved) == 0 {
@@ -205,7 +239,7 @@ func TestRecordedRulesStayWithinReach(t *testing.T) {
 	}
 }
 
-// Whatever the requests, each ends up in one slot and stays there, a user's rules stay within its reach, and the jobs are few.
+// Whatever the requests, they soon all have one slot each, a user's rules stay within its reach, and few jobs scan.
 func TestPlanKeepsKeysTogether(t *testing.T) {
 	shapes := []string{"job:%d", "job:%d:log", "user:n%cx:cart", "%d", "list%d", "{%d}a", "x{tag:%d}", "app:a:%d", "app:b:%d", "1/job:%d", "\xff%d", "a b%d"}
 	for seed := range uint64(200) {
@@ -231,6 +265,11 @@ func TestPlanKeepsKeysTogether(t *testing.T) {
 				}
 			}
 		}
+		for _, use := range slices.Repeat(served, 2) { // exact keys may have moved apart to join others
+			if err := p.serve(t, NewDemand(use, origin)); err != nil {
+				t.Fatalf("seed %d: %v: %v; the rules are %s", seed, use.Keys, err, p)
+			}
+		}
 		for _, use := range served {
 			if use.Slot(p.Placement()) == SeveralSlots {
 				t.Fatalf("seed %d: %v are in several slots under %s", seed, use.Keys, p)
@@ -241,8 +280,8 @@ func TestPlanKeepsKeysTogether(t *testing.T) {
 				t.Fatalf("seed %d: rules %s reach beyond %q", seed, p, origin.Reach)
 			}
 		}
-		if p.jobs > 12 {
-			t.Errorf("seed %d: %q took %d jobs: %s", seed, own, p.jobs, p)
+		if p.scans > 12 {
+			t.Errorf("seed %d: %q took %d jobs: %s", seed, own, p.scans, p)
 		}
 	}
 }

@@ -140,7 +140,13 @@ func coversAll(outer, inner []topology.KeyPrefix) bool {
 }
 
 func coversKeys(prefixes []topology.KeyPrefix, keys []Key) bool {
-	return !slices.ContainsFunc(keys, func(k Key) bool { return !covers(prefixes, k.DB, topology.HashTag(k.Name)) })
+	return !slices.ContainsFunc(keys, func(k Key) bool {
+		tag := topology.HashTag(k.Name)
+		return !covers(prefixes, k.DB, tag) && !slices.ContainsFunc(prefixes, func(p topology.KeyPrefix) bool {
+			name, exact := strings.CutSuffix(p.Prefix, topology.Exact)
+			return exact && p.DB == k.DB && name == string(tag)
+		})
+	})
 }
 
 func overlap(a, b []topology.KeyPrefix) bool {

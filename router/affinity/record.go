@@ -1,6 +1,7 @@
 package affinity
 
 import (
+	"bytes"
 	"slices"
 
 	"codis/raftstore/topology"
@@ -24,7 +25,17 @@ type Record []topology.Affinity
 func (r Record) Has(u Use) bool {
 	spans := slices.ContainsFunc(u.Keys, func(k Key) bool { return k.DB != u.Keys[0].DB })
 	return slices.ContainsFunc(r, func(a topology.Affinity) bool {
-		return a.Kind == u.Kind && spansDatabases(a.Keys) == spans && coversKeys(a.Keys, u.Keys) && (u.Script == "" || names(a, u.Script))
+		return a.Kind == u.Kind && spansDatabases(a.Keys) == spans && coversKeys(a.Keys, u.Keys) && (u.Script == "" || names(a, u.Script)) &&
+			(a.Separator == "" || inOneObject(u.Keys, a.Keys[0].Prefix, a.Separator))
+	})
+}
+
+// inOneObject reports whether keys with a prefix have the same ID.
+func inOneObject(keys []Key, prefix, separator string) bool {
+	first, _ := idOf(topology.HashTag(keys[0].Name), prefix, separator)
+	return !slices.ContainsFunc(keys, func(k Key) bool {
+		id, _ := idOf(topology.HashTag(k.Name), prefix, separator)
+		return !bytes.Equal(id, first)
 	})
 }
 
@@ -34,7 +45,7 @@ func spansDatabases(keys []topology.KeyPrefix) bool {
 }
 
 func sameClass(a, b topology.Affinity) bool {
-	return a.Kind == b.Kind && spansDatabases(a.Keys) == spansDatabases(b.Keys)
+	return a.Kind == b.Kind && a.Separator == b.Separator && spansDatabases(a.Keys) == spansDatabases(b.Keys)
 }
 
 func names(a topology.Affinity, scripts ...string) bool {
@@ -115,9 +126,11 @@ func (r Record) widened(kind topology.AffinityKind) (wider topology.Affinity, ok
 		a.Keys = slices.Clone(a.Keys)
 		for i, p := range a.Keys {
 			q := up(p)
-			alike := q.Prefix != "" && siblings[q] >= manySiblings && Reach(a.Reach).includes(q.Prefix)
+			alike := q.Prefix != "" && a.Separator == "" && siblings[q] >= manySiblings && Reach(a.Reach).includes(q.Prefix)
 			if q != p && (alike || total > maxOfKind || len(a.Keys) > maxPrefixes) {
-				a.Keys[i], ok = q, true
+				if a.Keys[i], ok = q, true; q.Prefix == "" {
+					a.Separator = ""
+				}
 			}
 		}
 		if ok {

@@ -20,6 +20,7 @@ type Recorder struct {
 	view atomic.Pointer[view]
 	wake chan struct{}
 	*scriptChecks
+	repeats repeats
 }
 
 type view struct {
@@ -61,22 +62,53 @@ func (r *Recorder) SetState(s *topology.State) {
 }
 
 // Observe records a use. It does not retain the key names.
-func (r *Recorder) Observe(u Use) { r.ObserveWithin(u, nil) }
+func (r *Recorder) Observe(u Use) {
+	if v := r.view.Load(); !v.all.Has(u) && (u.Kind != topology.AffinityRuled || v.state.Format >= 7) {
+		r.add(u.entry())
+	}
+}
 
-// ObserveWithin is like Observe. With colocate auto, it keeps the prefixes within the reach of the user, which may be nil,
-// or records that they exceed it.
+// ObserveWithin is like Observe for a use that works without a rule, because one group owns all slots or the transaction is split. With
+// colocate auto, it records what the automatic rules for a second group must cover: nothing for keys that a rule for exact keys can serve
+// later, and otherwise the prefixes within the reach of the user, which may be nil, or that they exceed it.
 func (r *Recorder) ObserveWithin(u Use, user *acl.User) {
 	v := r.view.Load()
-	if v.all.Has(u) || u.Kind == topology.AffinityRuled && v.state.Format < 7 {
+	if !v.state.AutoRules() {
+		r.Observe(u)
+		return
+	}
+	if v.all.Has(u) {
 		return
 	}
 	entry := u.entry()
-	if reach := Reach(user.KeyPrefixes()); v.state.AutoRules() {
-		if within := reach.clip(entry.Keys); coversKeys(within, u.Keys) {
-			entry.Keys = within
+	if v.state.Format >= topology.RuleKindsFormat && u.Kind != topology.AffinityBatch && (u.Script == "" || v.state.Setting("script-keys") == "check") {
+		var needed bool
+		if entry, needed = r.repeats.entry(u, entry); !needed {
+			return
 		}
-		entry.Reach = reach.join(reach, entry.Keys)
 	}
+	reach := Reach(user.KeyPrefixes())
+	if within := reach.clip(entry.Keys); coversKeys(within, u.Keys) && entry.Separator == "" {
+		entry.Keys = within
+	}
+	entry.Reach = reach.join(reach, entry.Keys)
+	r.add(entry)
+}
+
+// ObserveRefused records a use whose demand has got no automatic rule.
+func (r *Recorder) ObserveRefused(u Use, d Demand, p *topology.Placement) {
+	v := r.view.Load()
+	if v.all.Has(u) {
+		return
+	}
+	entry := topology.Affinity{Kind: u.Kind}
+	if entry.Keys, _ = newPlanning(v.state, p, d).family(); u.Script != "" {
+		entry.Scripts = []string{u.Script}
+	}
+	r.add(entry)
+}
+
+func (r *Recorder) add(entry topology.Affinity) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.publish(r.view.Load().state, r.Unsaved().Merge(Record{entry}))
@@ -90,13 +122,11 @@ func (r *Recorder) Automatic() bool { return r.view.Load().automatic }
 var ErrPlaced = errors.New("no prefix rule can place these keys")
 
 // Check returns the reason why the leader would refuse the demand of a request that was routed at the given epoch, as far as the state shows.
-// It opens the demand if a rule for the exact keys has not been enough.
 func (r *Recorder) Check(d *Demand, epoch uint64, p *topology.Placement) error {
 	s := r.view.Load().state
 	if _, changing := s.RuleJob(); changing || s.Epoch != epoch {
 		return nil
 	}
-	d.Open = d.Open || placed(d.Keys, p)
 	step, err := Plan(s, p, *d)
 	if step == nil && err == nil {
 		return ErrPlaced
@@ -110,6 +140,7 @@ func (r *Recorder) Unsaved() Record { return r.view.Load().unsaved }
 // Forget discards the unsaved observations and the unchecked scripts.
 func (r *Recorder) Forget() {
 	r.forgetUnchecked()
+	r.repeats.forget()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.publish(r.view.Load().state, nil)
@@ -119,7 +150,7 @@ func (r *Recorder) Forget() {
 func (r *Recorder) Advice(u Use) string {
 	for _, s := range r.view.Load().suggestions() {
 		if coversKeys(s.keys, u.Keys) {
-			return s.Command()
+			return s.Remedy()
 		}
 	}
 	return ""

@@ -32,6 +32,8 @@ type Request struct {
 	Cmd  *command.Command
 	Args [][]byte
 	Keys []int
+	// Anchor, if not nil, is the first key that a script without Keys is expected to use. The script runs in its slot.
+	Anchor []byte
 }
 
 // Slot returns the slot of all keys that the request names, including SORT's patterns and the destination of MOVE and COPY. A
@@ -43,6 +45,8 @@ func (r *Request) Slot(p *topology.Placement) int {
 			return whole
 		} else if r.Cmd.Flags.Has(command.FlagWholeDatabase) {
 			return SeveralSlots
+		} else if r.Anchor != nil {
+			return p.Slot(r.DB, r.Anchor)
 		}
 		return slot
 	}
@@ -71,8 +75,8 @@ func patternSlot(p *topology.Placement, db int, pattern []byte) int {
 	if !open {
 		return p.Slot(db, pattern)
 	}
-	if rule := p.Covering(db, head); rule != nil && len(rule.Except) == 0 {
-		return rule.Slot
+	if slot := p.Slot(db, head); p.Scope(nil, db, slot, [][]byte{head}).IncludesAll(head) {
+		return slot
 	}
 	return SeveralSlots
 }

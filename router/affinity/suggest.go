@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"codis/raftstore/topology"
 	"codis/router/usertext"
@@ -23,6 +22,11 @@ type Suggestion struct {
 	Advice string
 	// Scripts names the scripts that access undeclared keys, and so would misbehave without an error.
 	Scripts []string
+	// Split holds the arguments of an alternative to the Commands, if there is one. It lets the transactions on these keys run without
+	// atomicity.
+	Split []string
+	// Checked is set if the scripts get an error instead, because of script-keys check.
+	Checked bool
 
 	keys []topology.KeyPrefix
 	// needed is false for an entry that only represents existing rules. replaces names the existing rules that the suggestion
@@ -31,32 +35,43 @@ type Suggestion struct {
 	replaces []string
 	// split is set if transactions on these keys are split across groups although they may need atomicity.
 	split bool
+	// splittable is set if all of the traffic is transactions.
+	splittable bool
 }
 
 // Unnoticed reports whether the traffic would silently misbehave if its keys were in several groups.
-func (s Suggestion) Unnoticed() bool { return len(s.Scripts) > 0 || s.split }
+func (s Suggestion) Unnoticed() bool { return len(s.Scripts) > 0 && !s.Checked || s.split }
 
 // Command returns the commands as part of a sentence.
 func (s Suggestion) Command() string { return strings.Join(s.Commands, " and then ") }
+
+// Remedy is like Command, and also names the alternative.
+func (s Suggestion) Remedy() string {
+	if s.Split == nil {
+		return s.Command()
+	}
+	return s.Command() + " to put these keys on one server, or " + usertext.Command(s.Split) + " to allow non-atomic transactions on them"
+}
 
 func (s Suggestion) String() string {
 	if len(s.Commands) == 0 {
 		return s.Reason + "; " + cmp.Or(s.Advice, "no rule can keep these databases together")
 	}
-	return s.Reason + "; run " + s.Command()
+	return s.Reason + "; run " + s.Remedy()
 }
 
 // Suggest returns the changes to the state's rules and settings that the recorded traffic needs. They can all be applied together.
 func Suggest(state *topology.State, record Record) (list []Suggestion) {
-	if len(record) == 0 {
+	if record = record.Merge(foreseen(state)); len(record) == 0 {
 		return nil
 	}
 	placement := state.Placement()
 	var needs, byPrefix, remarks []Suggestion
 	var batches Record
+	taken := namesOf(state)
 	record = slices.DeleteFunc(slices.Clone(record), func(a topology.Affinity) bool {
 		return a.Kind == topology.AffinityRuled && slices.ContainsFunc(state.Rules, func(r topology.Rule) bool { return overlap(a.Keys, keysOf(r)) }) ||
-			ignored(a, state.Settings) || placed(a.Keys, placement)
+			ignored(a, state) || served(a, placement)
 	})
 	// inDatabaseRule reports whether a key's database has or needs a database rule. Such a rule cannot include keys of another
 	// database.
@@ -71,9 +86,11 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 			remarks = append(remarks, uncheckedSuggestion(a))
 		case a.Kind == topology.AffinityBatch:
 			batches = append(batches, a)
+		case a.Separator != "":
+			remarks = append(remarks, objectSuggestion(a, taken))
 		default:
-			split := a.Kind == topology.AffinityTransaction && state.Settings.Text("transactions") == "split"
-			s := Suggestion{keys: a.Keys, Scripts: a.Scripts, needed: true, split: split}
+			split := a.Kind == topology.AffinityTransaction && state.Setting("transactions") == "split"
+			s := Suggestion{keys: a.Keys, Scripts: a.Scripts, needed: true, split: split, splittable: a.Kind == topology.AffinityTransaction && !split}
 			if !spansDatabases(a.Keys) || !slices.ContainsFunc(a.Keys, inDatabaseRule) {
 				needs = absorb(needs, s, minimal)
 			} else {
@@ -82,9 +99,10 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 			}
 		}
 	}
-	taken := namesOf(state)
 	for _, rule := range state.Rules {
-		byPrefix = append(byPrefix, Suggestion{keys: prefixesOf(rule), replaces: []string{rule.Name}})
+		if rule.Kind == topology.RulePin {
+			byPrefix = append(byPrefix, Suggestion{keys: prefixesOf(rule), replaces: []string{rule.Name}, splittable: true})
+		}
 	}
 	wholeDatabase := func(s Suggestion) bool {
 		return slices.ContainsFunc(s.keys, func(p topology.KeyPrefix) bool { return needsDatabase(p, placement) })
@@ -107,25 +125,69 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 			list = append(list, s)
 		}
 	}
-	for i, s := range list {
-		list[i].Commands = QuoteCommands(s.Args)
-		list[i].Reason = describe(s.keys) + " are used together across slots"
-		if len(s.Scripts) > 0 {
-			list[i].Reason = fmt.Sprintf("script %s accesses undeclared %s outside its slot", strings.Join(s.Scripts, ", "), describe(record.scriptKeys(s.keys)))
+	for i := range list {
+		list[i].explain(state, record, taken)
+	}
+	list = append(appendSplit(list, batches, state.Format), remarks...)
+	for i := range list {
+		list[i].Checked = state.Setting("script-keys") == "check"
+	}
+	return list
+}
+
+// explain completes a suggestion whose Args are set.
+func (s *Suggestion) explain(state *topology.State, record Record, taken map[string]bool) {
+	s.Commands, s.Reason = QuoteCommands(s.Args), describe(s.keys)+" are used together across slots"
+	if len(s.Scripts) > 0 {
+		s.Reason = fmt.Sprintf("script %s accesses undeclared %s outside its slot", strings.Join(s.Scripts, ", "), describe(record.scriptKeys(s.keys)))
+	}
+	for _, r := range state.Rules {
+		if r.Auto != nil && r.Auto.Obstacle != "" && overlap(familyOf(r), s.keys) {
+			s.Reason += fmt.Sprintf(". Only %d such requests can get a rule for their exact keys, and further ones fail. There is no automatic rule for all of them, because %s",
+				state.Settings.Int("colocate-max-rules"), r.Auto.Obstacle)
+			break
 		}
 	}
-	return append(appendSplit(list, batches), remarks...)
+	if s.splittable && state.Format >= topology.RuleKindsFormat {
+		s.Split = splitCommand(s.keys, taken)
+	}
+}
+
+// foreseen returns the traffic that works only until it has used up its rules for exact keys.
+func foreseen(state *topology.State) (record Record) {
+	for _, r := range state.Rules {
+		if r.Auto != nil && r.Auto.Obstacle != "" {
+			a := topology.Affinity{Kind: topology.AffinityCommand, Keys: familyOf(r)}
+			if r.Auto.Splittable {
+				a.Kind = topology.AffinityTransaction
+			}
+			record = append(record, a)
+		}
+	}
+	return record
+}
+
+// served reports whether the rules are enough for an entry's traffic.
+func served(a topology.Affinity, p *topology.Placement) bool {
+	isTransaction := a.Kind == topology.AffinityTransaction || a.Kind == topology.AffinityBatch
+	splits := !slices.ContainsFunc(a.Keys, func(k topology.KeyPrefix) bool {
+		return !p.Splits(k.DB, []byte(strings.TrimSuffix(k.Prefix, topology.Exact)))
+	})
+	return placed(a.Keys, p) || isTransaction && splits || a.Separator != "" && hasObjectRule(p, a.Keys[0], a.Separator)
 }
 
 // Need describes the recorded traffic that needs a rule, or returns "".
 func Need(state *topology.State, record Record, rule topology.Rule) string {
 	rest := topology.State{Rules: slices.DeleteFunc(slices.Clone(state.Rules), func(r topology.Rule) bool { return r.Name == rule.Name })}
+	if rule.Kind == topology.RuleExact || rule.Kind == topology.RuleSplit { // without them, requests fail instead of misbehaving
+		return ""
+	}
 	without, own := rest.Placement(), keysOf(rule)
 	var keys []topology.KeyPrefix
 	var scripts []string
 	for _, a := range record {
 		// An entry that is wider than the rule still covers the rule's keys.
-		if a.Kind != kindUnchecked && !ignored(a, state.Settings) && overlap(a.Keys, own) && !placed(a.Keys, without) {
+		if a.Kind != kindUnchecked && !ignored(a, state) && overlap(a.Keys, own) && !served(a, without) {
 			keys, scripts = append(keys, a.Keys...), joinScripts(scripts, a.Scripts)
 		}
 	}
@@ -148,8 +210,8 @@ func (r Record) scriptKeys(rule []topology.KeyPrefix) (keys []topology.KeyPrefix
 	return keys
 }
 
-// appendSplit suggests "transactions split" for the batches that no suggested rule covers, so that a cache stays sharded.
-func appendSplit(list []Suggestion, batches Record) []Suggestion {
+// appendSplit suggests the value of the setting transactions for the batches that no suggested rule covers, so that a cache stays sharded.
+func appendSplit(list []Suggestion, batches Record, format topology.Format) []Suggestion {
 	var keys []topology.KeyPrefix
 	for _, a := range batches {
 		if !slices.ContainsFunc(list, func(s Suggestion) bool { return coversAll(s.keys, a.Keys) }) {
@@ -159,20 +221,23 @@ func appendSplit(list []Suggestion, batches Record) []Suggestion {
 	if keys == nil {
 		return list
 	}
-	split := [][]string{{"CODIS.CONFIG", "SET", "transactions", "split"}}
+	split := [][]string{{"CODIS.CONFIG", "SET", "transactions", "batch"}}
+	if format < topology.RuleKindsFormat {
+		split[0][3] = "split"
+	}
 	return append(list, Suggestion{Commands: QuoteCommands(split), Args: split, keys: keys,
 		Reason: "transactions batch cache commands on " + describe(keys) + " across slots"})
 }
 
 // ignored reports whether the settings allow an entry's keys to be in several groups.
-func ignored(a topology.Affinity, settings topology.Settings) bool {
+func ignored(a topology.Affinity, s *topology.State) bool {
 	switch a.Kind {
 	case topology.AffinityBatch:
-		return settings.Text("transactions") == "split"
+		return s.Setting("transactions") != "one-slot"
 	case kindUnchecked:
-		return settings.Text("script-keys") != "warn"
+		return s.Setting("script-keys") != "warn"
 	}
-	return (a.Kind == topology.AffinityScript || len(a.Scripts) > 0) && settings.Text("script-keys") == "allow"
+	return (a.Kind == topology.AffinityScript || len(a.Scripts) > 0) && s.Setting("script-keys") == "allow"
 }
 
 // placed reports whether rules put all the keys in one slot.
@@ -199,7 +264,7 @@ func prefixesOf(rule topology.Rule) (keys []topology.KeyPrefix) {
 	if rule.DB != nil {
 		db = *rule.DB
 	}
-	for _, prefix := range rule.Prefixes {
+	for _, prefix := range rule.Literals() {
 		keys = append(keys, topology.KeyPrefix{DB: db, Prefix: prefix})
 	}
 	return keys
@@ -225,7 +290,7 @@ func absorb(list []Suggestion, s Suggestion, normalize func([]topology.KeyPrefix
 		}
 		o := list[at]
 		s.keys, s.Scripts, s.replaces = append(s.keys, o.keys...), joinScripts(s.Scripts, o.Scripts), append(s.replaces, o.replaces...)
-		s.split = s.split || o.split
+		s.split, s.splittable = s.split || o.split, s.splittable && o.splittable
 		list = slices.Delete(list, at, at+1)
 	}
 }
@@ -266,81 +331,3 @@ func inAllDatabases(keys []topology.KeyPrefix) (all []topology.KeyPrefix) {
 	}
 	return all
 }
-
-// addDatabase returns the command for a database rule, and the rules that it does not replace.
-func (s Suggestion) addDatabase(rules []Suggestion, taken map[string]bool) (commands [][]string, kept []Suggestion) {
-	db := s.keys[0].DB
-	add := []string{"CODIS.COLOCATE", "ADD", freeName(fmt.Sprint("db", db), taken), "DB", fmt.Sprint(db)}
-	kept = slices.DeleteFunc(slices.Clone(rules), func(rule Suggestion) bool { return len(rule.keys) > 0 && rule.keys[0].DB == db })
-	if len(kept) < len(rules) {
-		add = append(add, "REPLACE")
-	}
-	return [][]string{add}, kept
-}
-
-// addPrefixes returns the command for a prefix rule. It omits DB 0 unless that avoids an overlap.
-func (s Suggestion) addPrefixes(others []Suggestion, taken map[string]bool) (commands [][]string) {
-	add, wide := []string{"CODIS.COLOCATE", "ADD"}, inAllDatabases(s.keys)
-	if len(s.replaces) == 1 {
-		add = append(add, s.replaces[0])
-	} else {
-		add = append(add, freeName(s.keys[0].Prefix, taken))
-	}
-	if db := s.keys[0].DB; db > 0 || slices.ContainsFunc(others, func(o Suggestion) bool { return overlap(wide, o.keys) }) {
-		add = append(add, "DB", fmt.Sprint(db))
-	}
-	for _, p := range s.keys {
-		add = append(add, "PREFIX", p.Prefix)
-	}
-	if len(s.replaces) > 0 {
-		add = append(add, "REPLACE")
-	}
-	return [][]string{add}
-}
-
-// freeName derives an unused rule name from a text, and reserves it.
-func freeName(text string, taken map[string]bool) string {
-	base := strings.Join(strings.FieldsFunc(strings.ToLower(text), func(r rune) bool { return r >= utf8.RuneSelf || isDelimiter(r) }), "-")
-	const maxBase = 28
-	if len(base) > maxBase {
-		base = cmp.Or(parent(base[:maxBase+1]), base[:maxBase])
-	}
-	base = cmp.Or(strings.TrimRight(base, "-"), "keys")
-	name := base
-	for n := 2; taken[name]; n++ {
-		name = fmt.Sprint(base, "-", n)
-	}
-	taken[name] = true
-	return name
-}
-
-// QuoteCommands returns each argument list as a line for redis-cli.
-func QuoteCommands(commands [][]string) (lines []string) {
-	for _, args := range commands {
-		lines = append(lines, usertext.Command(args))
-	}
-	return lines
-}
-
-// describe formats prefixes in the form that usertext.Redact recognizes.
-func describe(keys []topology.KeyPrefix) string {
-	const shown = 3
-	var parts []string
-	for _, p := range keys[:min(len(keys), shown)] {
-		switch {
-		case p.Prefix == "":
-			parts = append(parts, fmt.Sprint("of database ", p.DB))
-		case p.DB > 0:
-			parts = append(parts, fmt.Sprint(usertext.Arg(p.Prefix), "* of database ", p.DB))
-		default:
-			parts = append(parts, usertext.Arg(p.Prefix)+"*")
-		}
-	}
-	if len(keys) > shown {
-		parts = append(parts, "...")
-	}
-	return "keys " + strings.Join(parts, ", ")
-}
-
-// Describe names the keys of a rule.
-func Describe(rule topology.Rule) string { return describe(keysOf(rule)) }

@@ -30,15 +30,15 @@ func TestSuggest(t *testing.T) {
 		{name: "BullMQ", traffic: "EVAL s 3 bull:mail:wait bull:mail:id bull:mail:17", want: "ADD bull-mail PREFIX bull:mail:"},
 		{name: "many queues", traffic: "RENAME b:a:x b:a:y|RENAME b:b:x b:b:y|RENAME b:c:x b:c:y|RENAME b:d:x b:d:y", want: "ADD b PREFIX b:"},
 		{name: "RQ", traffic: "RPOPLPUSH rq:queue:a rq:queue:a:intermediate|SADD rq:queues q;HSET rq:job:" + uuid + " f v", want: "ADD rq PREFIX rq:"},
-		{name: "Celery", traffic: "LLEN celery;LLEN celery\x06\x163|ZADD unacked_index 1 a;HSET unacked a b", want: "ADD db0 DB 0"},
-		{name: "Celery with a prefix", traffic: "LLEN app:celery;LLEN app:celery\x06\x163", want: "ADD app PREFIX app:"},
+		{name: "Celery", traffic: "LPOP celery;LPOP celery\x06\x163|ZADD unacked_index 1 a;HSET unacked a b", want: "ADD db0 DB 0"},
+		{name: "Celery with a prefix", traffic: "LPOP app:celery;LPOP app:celery\x06\x163", want: "ADD app PREFIX app:"},
 		{name: "no namespace", traffic: "RENAME jobs jobs2|ZADD unacked_index 1 a;HSET unacked a b", want: "ADD jobs PREFIX jobs PREFIX unacked"},
 		{name: "Sidekiq", traffic: "SADD processes x;HSET web-a.local:812:3fa9c01b77de beat 1", want: "ADD db0 DB 0"},
 		{name: "not a process", traffic: "SADD cart:all x;HSET cart:812:3fa9c01b77de n 1", want: "ADD cart PREFIX cart:"},
-		{name: "Celery replies", db: 1, traffic: "LLEN celery;LLEN unacked|LLEN " + uuid + ".reply;LLEN " + uuid + ".reply\x06\x163", want: "ADD db1 DB 1"},
+		{name: "Celery replies", db: 1, traffic: "LPOP celery;LPOP unacked|LPOP " + uuid + ".reply;LPOP " + uuid + ".reply\x06\x163", want: "ADD db1 DB 1"},
 		{name: "Laravel", traffic: "EVAL s 2 laravel-database-queues:default laravel-database-queues:default:notify",
 			want: "ADD laravel-database-queues PREFIX laravel-database-queues:default"},
-		{name: "Django", traffic: "MSET :1:a 1 :1:b 2;EXPIRE :1:a 9", want: "CODIS.CONFIG SET transactions split"},
+		{name: "Django", traffic: "MSET :1:a 1 :1:b 2;EXPIRE :1:a 9;EXPIRE :1:b 9", want: "CODIS.CONFIG SET transactions split"},
 		{name: "transfer", db: 2, traffic: "SET account:7:sum 1;SET log:alice 2", want: "ADD account DB 2 PREFIX account: PREFIX log:"},
 		{name: "tags", traffic: "RENAME a{user1} b{user2}", want: "ADD user PREFIX user"},
 		{name: "SORT", traffic: "SORT ids BY weight_*", want: "ADD ids PREFIX ids PREFIX weight_"},
@@ -49,7 +49,7 @@ func TestSuggest(t *testing.T) {
 		{name: "overlap", traffic: "RENAME q:a q:b", rules: rules{{Name: "q", Prefixes: []string{"q:a", "z"}}}, want: "ADD q PREFIX q: PREFIX z REPLACE"},
 		{name: "other database", traffic: "RENAME q:a q:b", rules: rules{{Name: "x", DB: new(1), Prefixes: []string{"q"}}}, want: "ADD q DB 0 PREFIX q:"},
 		{name: "database overlap", db: 1, traffic: "RENAME 1 2", rules: rules{{Name: "x", DB: new(1), Prefixes: []string{"q"}}}, want: "ADD db1 DB 1 REPLACE"},
-		{name: "flow", traffic: "LLEN bull:a:1;LLEN bull:b:1", want: "ADD bull PREFIX bull: REPLACE",
+		{name: "flow", traffic: "LPOP bull:a:1;LPOP bull:b:1", want: "ADD bull PREFIX bull: REPLACE",
 			rules: rules{{Name: "a", Prefixes: []string{"bull:a:"}, Slot: 1}, {Name: "b", Prefixes: []string{"bull:b:"}, Slot: 2}}},
 		{name: "ID in braces", traffic: "RENAME bull:mail:wait bull:mail:{3f2a}", rules: rules{{Name: "b", Prefixes: []string{"bull:"}}}, want: "ADD db0 DB 0"},
 		{name: "IDs in braces", db: 2, traffic: "RENAME job:{ab} job:{cd}", want: "ADD db2 DB 2"},
@@ -73,7 +73,7 @@ func TestSuggest(t *testing.T) {
 }
 
 func TestReasonNamesOnlyTheScriptsKeys(t *testing.T) {
-	script := Use{Kind: topology.AffinityScript, Script: "f", Keys: []Key{{0, []byte("shop")}, {0, []byte("shop:x")}}}
+	script := Use{Kind: topology.AffinityScript, Script: "f", Keys: []Key{{Name: []byte("shop")}, {Name: []byte("shop:x")}}}
 	got := Suggest(topology.NewState(), Record{}.With(transaction(0, "RENAME a b")).With(script))
 	if want := "script f accesses undeclared keys shop* outside its slot"; len(got) != 1 || got[0].Reason != want {
 		t.Errorf("got %v, want %q", got, want)
@@ -92,7 +92,7 @@ func TestRecordIsBoundedAndComplete(t *testing.T) {
 				for range random.IntN(12) {
 					name = append(name, alphabet[random.IntN(len(alphabet))])
 				}
-				u.Keys = append(u.Keys, Key{db, name})
+				u.Keys = append(u.Keys, Key{DB: db, Name: name})
 			}
 			record, uses = record.With(u), append(uses, u)
 		}

@@ -70,8 +70,8 @@ func (r *Recorder) Finish(run *ScriptRun, complete bool) {
 	use, strayed := run.Use()
 	if strayed {
 		r.Observe(use)
-	} else if run.ruled != nil && run.placement != nil {
-		r.Observe(Use{topology.AffinityRuled, append(run.ruled, use.Keys...), use.Script})
+	} else if ruled := (Use{topology.AffinityRuled, append(run.ruled, use.Keys...), use.Script}); run.ruled != nil && run.placement != nil && !ruled.HasExactRule(run.placement) {
+		r.Observe(ruled)
 	}
 	r.Ran(Script{use.Script, use.Keys[0].DB}, complete || strayed)
 }

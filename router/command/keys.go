@@ -1,6 +1,7 @@
 package command
 
 import (
+	"fmt"
 	"strings"
 
 	"codis/router/resp"
@@ -247,4 +248,24 @@ func (c *Command) appendCountedKeys(dst []int, args [][]byte, count, first, step
 		dst = append(dst, i)
 	}
 	return dst, nil
+}
+
+// AppendKeyLayout appends the command's key specs for a reader in another language. Each is "keyword,position,counted,a,b,c;", where
+// position is the index of the first key, or that at which the search for a keyword starts. If counted is 1, a and b are the offsets of the
+// number of keys and of the first key, and c is the step. Otherwise they are the offset of the last key, the step and the limit.
+func (c *Command) AppendKeyLayout(dst []byte) []byte {
+	for _, s := range c.specs {
+		position := s.pos
+		if s.begin == beginKeyword {
+			position = s.from
+		}
+		switch {
+		case s.flags&keyNotKey != 0, s.begin == beginUnknown:
+		case s.find == findKeynum:
+			dst = fmt.Appendf(dst, "%s,%d,1,%d,%d,%d;", s.keyword, position, s.numIdx, s.firstIn, s.step)
+		case s.find == findRange:
+			dst = fmt.Appendf(dst, "%s,%d,0,%d,%d,%d;", s.keyword, position, s.lastKey, s.step, s.limit)
+		}
+	}
+	return dst
 }

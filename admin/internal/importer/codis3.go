@@ -45,7 +45,7 @@ func readCodis3(text []byte) (Import, error) {
 	if err := textfile.UnmarshalJSON(text, &config); err != nil {
 		return Import{}, operation.BadArg("invalid Codis 3 configuration: %v", err)
 	}
-	r := Import{Export: Export{Format: ExportFormat, Settings: map[string]string{}}}
+	r := Import{Export: Export{Format: ExportFormat, Settings: map[string]string{}}, fromCodis3: true}
 	if err := r.codis3Groups(config.Groups); err != nil {
 		return Import{}, err
 	}

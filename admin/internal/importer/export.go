@@ -20,7 +20,7 @@ type Export struct {
 	Groups    []exportGroup        `json:"groups"`
 	Slots     []topology.SlotRange `json:"slots"`
 	Rules     []topology.Rule      `json:"rules,omitempty"`
-	// Settings holds the settings that differ from their defaults.
+	// Settings holds the settings that differ from their defaults, or from those of earlier versions.
 	Settings map[string]string `json:"settings"`
 	Nodes    []exportNode      `json:"nodes"`
 	// SecretsLeftOut names the secrets that must be set manually.
@@ -90,13 +90,14 @@ func ExportOf(s *topology.State) Export {
 			e.Slots = append(e.Slots, topology.SlotRange{Start: row.Start, End: row.End, Group: row.Group})
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(s.Settings)) {
+	settings := s.PortableSettings()
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		// Treat unknown settings as secrets, since they may come from a newer version.
 		if d, known := topology.FindSetting(name); !known || d.Secret {
 			e.SecretsLeftOut = append(e.SecretsLeftOut, "setting "+name)
 			continue
 		}
-		e.Settings[name] = s.Settings[name]
+		e.Settings[name] = settings[name]
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Users)) {
 		e.SecretsLeftOut = append(e.SecretsLeftOut, "user "+name)

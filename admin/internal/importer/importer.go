@@ -23,6 +23,7 @@ type Import struct {
 	Export
 	// Dry, CutOver and NoWait are the options of CODIS.IMPORT.
 	Dry, CutOver, NoWait bool
+	fromCodis3           bool
 	handovers            []handover
 	skipped              []string // notes about what is not imported
 }
@@ -152,7 +153,7 @@ func (r Import) hasPassword(secret string) bool {
 // simulate returns the topology that the import would produce.
 func (r Import) simulate(s *topology.State, groups []*backend.Attacher) (*topology.State, error) {
 	var steps []topology.Body
-	if settings := r.settings(); len(settings) > 0 {
+	if settings := r.settings(s.Format); len(settings) > 0 {
 		steps = append(steps, topology.SetAll(settings))
 	}
 	for i, a := range groups {
@@ -180,7 +181,7 @@ func (r Import) simulate(s *topology.State, groups []*backend.Attacher) (*topolo
 
 // commit applies the settings, groups, rules and slots, in that order.
 func (im *Importer) commit(ctx context.Context, r Import, groups []*backend.Attacher) error {
-	if settings := r.settings(); len(settings) > 0 {
+	if settings := r.settings(im.State().Format); len(settings) > 0 {
 		if err := im.Propose(ctx, topology.SetAll(settings)); err != nil {
 			return err
 		}
@@ -213,7 +214,10 @@ func (im *Importer) commit(ctx context.Context, r Import, groups []*backend.Atta
 	return im.Propose(ctx, topology.SlotsAssign{Ranges: r.Slots})
 }
 
-func (r Import) settings() []topology.SettingSet {
+func (r Import) settings(format topology.Format) []topology.SettingSet {
+	if format >= topology.RuleKindsFormat && !r.fromCodis3 {
+		r.Settings = topology.Settings(r.Settings).WithFormerDefaults()
+	}
 	var settings []topology.SettingSet
 	for _, name := range slices.Sorted(maps.Keys(r.Settings)) {
 		settings = append(settings, topology.SettingSet{Name: name, Value: r.Settings[name]})

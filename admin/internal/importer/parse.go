@@ -84,7 +84,7 @@ func (r Import) Validate() error {
 		}
 	}
 	for _, rule := range r.Rules {
-		if len(rule.Except)+len(rule.Replaces) > 0 {
+		if rule.Partial() || len(rule.Replaces) > 0 {
 			return operation.BadArg("co-location rule %s was being added or deleted during the export; export again when its job has finished", rule.Name)
 		}
 	}

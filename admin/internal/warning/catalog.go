@@ -141,6 +141,8 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "job-reason", Meaning: "A job is waiting", Remedy: "Fix the reported cause; the job then continues"},
 	{Code: "cross-slot", Meaning: "Commands or transactions use keys of several slots together", Remedy: addRule, Commands: true},
 	{Code: "colocation-skew", Meaning: "Automatic co-location rules put most of the data or traffic in one group", Remedy: "See [When a rule is too wide](colocation.md#when-a-rule-is-too-wide)"},
+	{Code: "colocation-full", Meaning: "Co-location rules fill a group to over 90% of `maxmemory`, while another group has room", Commands: true,
+		Remedy: "Run `codis rebalance --by memory`, or see [When a rule is too wide](colocation.md#when-a-rule-is-too-wide)"},
 	{Code: "name-conflict", Meaning: "An automatic rule has [quarantined](colocation.md#stranded-keys-and-name-conflicts) writes of a script", Remedy: "Inspect them with `codis fsck`, then run `codis fsck --repair --orphans`"},
 	{Code: "script-keys", Meaning: "A script accesses undeclared keys outside its slot", Remedy: addRule, Commands: true},
 }}, {"Sites", []Entry{

@@ -29,6 +29,8 @@ func (c *collector) suggestions() {
 		switch {
 		case c.State.SoleGroup() != 0:
 			p.Cause += ", which works only while one group owns all slots"
+		case len(one.Scripts) > 0 && one.Checked:
+			p.Cause += ", so these calls fail"
 		case len(one.Scripts) > 0:
 			p.Level = LevelDegraded
 			p.Cause += ", so it may use the wrong server"
@@ -44,6 +46,9 @@ func (c *collector) suggestions() {
 			p.Remedy = Advise("no rule can keep these databases together")
 		case len(one.Args) > 1:
 			p.Remedy = Advise("wait for each command's job to finish").Or("if the application needs this", one.Args...)
+		case one.Split != nil:
+			p.Remedy = Advise("change the cluster or the application").Or("if these transactions must be atomic, and their keys fit on one server", one.Args...).
+				Or("if they need no atomicity", one.Split)
 		default:
 			p.Remedy = Advise("change the cluster or the application").Or("if the application needs this", one.Args...)
 		}

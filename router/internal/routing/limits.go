@@ -12,9 +12,12 @@ import (
 // Limits are the settings that the data plane reads, parsed once per table.
 type Limits struct {
 	Flush, DumpRestore bool
-	SplitTransactions  bool
-	// SampleScripts is set for script-keys warn, and ConfineScripts for script-keys deny.
-	SampleScripts, ConfineScripts bool
+	// SplitTransactions is set for transactions split, and SplitBatches also for transactions batch.
+	SplitTransactions, SplitBatches bool
+	// ConfineScripts is set for script-keys deny, CheckScripts for check, and SampleScripts for both warn and check.
+	SampleScripts, ConfineScripts, CheckScripts bool
+	// AutoRules is set for colocate auto.
+	AutoRules bool
 	// CloseOnLoss is set if clients are disconnected when their server fails.
 	CloseOnLoss              bool
 	DedicatedConns           int
@@ -50,13 +53,17 @@ type Limits struct {
 	Events string
 }
 
-func newLimits(s topology.Settings) Limits {
+func newLimits(state *topology.State) Limits {
+	s, transactions, scriptKeys := state.Settings, state.Setting("transactions"), state.Setting("script-keys")
 	return Limits{
 		Flush:             s.Bool("flush-commands"),
 		DumpRestore:       s.Bool("dump-restore"),
-		SplitTransactions: s.Text("transactions") == "split",
-		SampleScripts:     s.Text("script-keys") == "warn",
-		ConfineScripts:    s.Text("script-keys") == "deny",
+		SplitTransactions: transactions == "split",
+		SplitBatches:      transactions != "one-slot",
+		SampleScripts:     scriptKeys == "warn" || scriptKeys == "check",
+		ConfineScripts:    scriptKeys == "deny",
+		CheckScripts:      scriptKeys == "check",
+		AutoRules:         state.AutoRules(),
 		CloseOnLoss:       s.Text("server-loss") == "close",
 		DedicatedConns:    s.Int("private-connections"),
 		TrackedKeys:       s.Int("tracking-max-keys"),

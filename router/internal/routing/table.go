@@ -157,7 +157,7 @@ func NewTable(s *topology.State, health map[string]Health, here Location) *Table
 		Users:    new(Users),
 		Members:  map[int]Members{},
 		Relabel:  map[int][]byte{},
-		Limits:   newLimits(s.Settings),
+		Limits:   newLimits(s),
 	}
 	t.Stamps, t.Placement, t.Journaled = s.Stamps, s.Placement(), s.Journaled
 	t.Version, t.RESP3 = oldestVersion(s)

@@ -44,3 +44,18 @@ func (l Libraries) Script(function string) []byte {
 	_, body := cutShebang(code)
 	return fmt.Appendf(nil, functionScript, body, function) // a function's name has only letters, digits and underscores
 }
+
+// DeniedKey returns the key that a user was last denied according to the reply to ACL LOG, or nil if that denial was not for a key.
+func DeniedKey(reply []byte, user string) []byte {
+	log, _, _ := resp.ParseReply(append([]byte(nil), reply...))
+	for _, entry := range log.Array {
+		if field(entry, "username").Text() != user {
+			continue
+		}
+		if field(entry, "reason").Text() == "key" {
+			return field(entry, "object").Str
+		}
+		break
+	}
+	return nil
+}

@@ -18,23 +18,31 @@ import (
 //go:embed probe.lua
 var probeSource string
 
+//go:embed run.lua
+var runSource string
+
 //go:embed rehearsal.lua
 var rehearsalSource string
 
 var (
-	// The server hashes a probe's source on every call, so both variants are minified.
-	generalProbe = minify(probeSource)
-	oneKeyProbe  = minify(regexp.MustCompile(`(?s)-- BEGIN multi-key.*?-- END multi-key`).ReplaceAllString(probeSource, ""))
-	rehearsal    = minify(rehearsalSource)
+	generalProbe, oneKeyProbe = variants(probeSource)
+	rehearsal                 = minify(rehearsalSource)
 	// namedCall matches a call with a literal command name, and indirectCall any other way to send a command.
 	namedCall    = regexp.MustCompile(`\b(?:redis|server)\.p?call\(\s*(?:'(\w+)'|"(\w+)")\s*[,)]`)
 	indirectCall = regexp.MustCompile(`call|\b(redis|server)\b([^.]|$)|fenv`)
 	errorMark    = regexp.MustCompile(` codis-probe:(\d+):([0-9a-f]*);`)
 	// declaredCall matches a command on a declared key, and otherAccess anything that could reach another key.
 	declaredCall = regexp.MustCompile(`\bredis\.p?call\(\s*(?:'(\w+)'|"(\w+)")\s*,\s*KEYS\[\d+\]\s*[,)]`)
-	otherAccess  = regexp.MustCompile(`KEYS|redis|server|_G|load|fenv`)
-	tailCall     = regexp.MustCompile(`\breturn\s+[\w.]*call\s*\(`)
+	// keylessCall matches a command that uses no key.
+	keylessCall = regexp.MustCompile(`(?i)\bredis\.p?call\(\s*["'](?:time|ping|echo|publish)["']\s*[,)]`)
+	otherAccess = regexp.MustCompile(`KEYS|redis|server|_G|load|fenv`)
+	tailCall    = regexp.MustCompile(`\breturn\s+[\w.]*call\s*\(`)
 )
+
+// variants returns a wrapper with and without its multi-key sections. The server hashes it on every EVAL, so both are minified.
+func variants(source string) (general, oneKey string) {
+	return minify(source + runSource), minify(regexp.MustCompile(`(?s)-- BEGIN multi-key.*?-- END multi-key`).ReplaceAllString(source, "") + runSource)
+}
 
 // minify joins Lua code into one line. It drops whole-line comments, and the spaces next to punctuation outside strings.
 func minify(code string) string {
@@ -53,48 +61,65 @@ func IsConfined(script []byte) bool {
 			return false
 		}
 	}
-	return !otherAccess.Match(declaredCall.ReplaceAll(script, []byte(" ")))
+	return !otherAccess.Match(keylessCall.ReplaceAll(declaredCall.ReplaceAll(script, []byte(" ")), []byte(" ")))
 }
 
 // Probe is a script that runs another one and also returns the names of the keys that it used (COMMANDS N5).
 type Probe struct {
 	script, text []byte
-	// sha is the digest of text, and load the command that loads it.
-	sha, load []byte
+	// sha is the digest of text.
+	sha []byte
 	// layouts holds the key positions from keyLayouts, or nil if the probe is the variant for single-key commands.
 	layouts []byte
-	// readOnly is set for a rehearsal.
-	readOnly bool
+	// readOnly is set for a rehearsal, and fence for the result of NewFence.
+	readOnly, fence bool
 }
 
 // NewProbe wraps a script without changing its flags or line numbers. known supplies the key positions of commands.
 func NewProbe(script []byte, compiled Compiled, known *command.Catalog) *Probe {
 	shebang, body := cutShebang(script)
-	alias := "redis"
-	if compiled == CompilesOnValkey {
-		alias = "server"
-	}
-	return (&Probe{script: bytes.Clone(script)}).wrap(string(shebang), body, alias, "", known)
+	p := &Probe{script: bytes.Clone(script)}
+	return p.wrap(string(shebang), body, compiled.alias(), p.reporter(body, known))
 }
 
 // NewRehearsal returns a probe that runs a script without its writes. The server enforces that, so it needs Redis 7.
 func NewRehearsal(script []byte, known *command.Catalog) *Probe {
 	_, body := cutShebang(script) // its flags would keep the server from running the script read-only
-	return (&Probe{script: bytes.Clone(script), readOnly: true}).wrap("", body, "server", rehearsal+" ", known)
+	p := &Probe{script: bytes.Clone(script), readOnly: true}
+	return p.wrap("", body, "server", rehearsal+" "+p.reporter(body, known))
 }
 
-func (p *Probe) wrap(shebang string, body []byte, alias, prelude string, known *command.Catalog) *Probe {
-	wrapper := oneKeyProbe
-	if layouts, oneKey := keyLayouts(body, known); !oneKey {
-		p.layouts, wrapper = layouts, generalProbe
+// RehearsalEnded reports whether the unwrapped reply to a rehearsal shows that it has reached its limit of commands.
+func RehearsalEnded(reply []byte) bool {
+	return resp.IsError(reply) && bytes.Contains(reply, []byte("the rehearsal has ended"))
+}
+
+// reporter returns the variant of probe.lua that a script needs, and sets the layouts for it.
+func (p *Probe) reporter(body []byte, known *command.Catalog) string {
+	layouts, oneKey := keyLayouts(body, known)
+	if oneKey {
+		return oneKeyProbe
 	}
-	p.text = fmt.Appendf(nil, "%slocal script = function(redis, %s, ...) %s\nend %s%s", shebang, alias, body, prelude, wrapper)
-	p.sha, p.load = []byte(SHA(p.text)), resp.AppendCommandStrings(nil, "SCRIPT", "LOAD", string(p.text))
+	p.layouts = layouts
+	return generalProbe
+}
+
+func (p *Probe) wrap(shebang string, body []byte, alias, wrapper string) *Probe {
+	p.text = fmt.Appendf(nil, "%slocal script = function(redis, %s, ...) %s\nend %s", shebang, alias, body, wrapper)
+	p.sha = []byte(SHA(p.text))
 	return p
 }
 
 // Size returns the probe's approximate memory in bytes.
-func (p *Probe) Size() int { return len(p.script) + len(p.text) + len(p.load) + len(p.layouts) }
+func (p *Probe) Size() int { return len(p.script) + len(p.text) + len(p.layouts) }
+
+// SHA returns the digest by which a server knows the probe.
+func (p *Probe) SHA() []byte { return p.sha }
+
+// LoadRequest returns the SCRIPT LOAD that a server needs before it can run the probe for an EVALSHA.
+func (p *Probe) LoadRequest() []byte {
+	return resp.AppendCommand(nil, []byte("SCRIPT"), []byte("LOAD"), p.text)
+}
 
 func cutShebang(script []byte) (shebang, body []byte) {
 	if !bytes.HasPrefix(script, []byte("#!")) {
@@ -114,6 +139,14 @@ const (
 	CompilesOnValkey Compiled = ":3\r\n"
 )
 
+// alias returns the second name of the API, which is a repetition on Redis.
+func (c Compiled) alias() string {
+	if c == CompilesOnValkey {
+		return "server"
+	}
+	return "redis"
+}
+
 // CompileRequest returns a command that tests whether the script and the probe compile. Unlike SCRIPT LOAD, it leaves
 // neither in the server's cache.
 func (p *Probe) CompileRequest() []byte {
@@ -123,14 +156,19 @@ func (p *Probe) CompileRequest() []byte {
 	return resp.AppendCommandStrings(nil, "EVAL", test, "0", string(script), string(text))
 }
 
-// keyLayouts encodes the key positions of the commands that a script may call. The probe reports any other command with all
-// its arguments. oneKey reports whether the first argument of every call is its only key.
-func keyLayouts(script []byte, known *command.Catalog) (layouts []byte, oneKey bool) {
-	named := map[string]bool{}
+// calledCommands returns the lowercase names of the commands that a script calls literally. indirect is set if it may call others.
+func calledCommands(script []byte) (named map[string]bool, indirect bool) {
+	named = map[string]bool{}
 	for _, call := range namedCall.FindAllSubmatch(script, -1) {
 		named[strings.ToLower(string(call[1])+string(call[2]))] = true
 	}
-	indirect := indirectCall.Match(namedCall.ReplaceAll(script, []byte(" ")))
+	return named, indirectCall.Match(namedCall.ReplaceAll(script, []byte(" ")))
+}
+
+// keyLayouts encodes the key positions of the commands that a script may call. The probe reports any other command with all
+// its arguments. oneKey reports whether the first argument of every call is its only key.
+func keyLayouts(script []byte, known *command.Catalog) (layouts []byte, oneKey bool) {
+	named, indirect := calledCommands(script)
 	layouts = []byte{}
 	for c := range known.All() {
 		if !indirect && !named[c.Name] {
@@ -147,20 +185,24 @@ func keyLayouts(script []byte, known *command.Catalog) (layouts []byte, oneKey b
 	return layouts, !indirect && bytes.Count(layouts, []byte(":1,1,")) == len(named)
 }
 
-// Request returns the command that replaces a script call and, for EVALSHA, the SCRIPT LOAD that must precede it. Except in a rehearsal,
-// the command name is unchanged, because the caller's ACL may allow no other. The probe reports only one of the keys that start with prefix.
-func (p *Probe) Request(call [][]byte, prefix string) (load, frame []byte) {
-	args := slices.Clone(call)
+// Request returns the command that replaces a script call. Except in a rehearsal, the command name is unchanged, because the caller's
+// ACL may allow no other. For a fence, extra is the result of AppendScope. Another probe reports only one of the keys that start with extra.
+func (p *Probe) Request(call [][]byte, extra []byte) []byte {
+	args := append(make([][]byte, 0, len(call)+2), call...)
 	if p.layouts != nil {
 		args = append(args, p.layouts)
 	}
-	args = append(args, []byte(prefix))
+	args = append(args, extra)
 	if args[1] = p.text; p.readOnly {
 		args[0] = []byte("EVAL_RO")
 	} else if command.Lookup(call[0]).Flags.Has(command.FlagScript) {
-		args[1], load = p.sha, p.load
+		args[1] = p.sha
 	}
-	return load, resp.AppendCommand(nil, args...)
+	size := 0
+	for _, arg := range args {
+		size += len(arg) + 16
+	}
+	return resp.AppendCommand(make([]byte, 0, size), args...)
 }
 
 // Report lists a script's key accesses.
@@ -178,7 +220,7 @@ func (p *Probe) Unwrap(reply, null []byte) ([]byte, *Report) {
 		return p.unwrapError(reply)
 	}
 	count, header, ok := resp.ArrayLen(reply)
-	if !ok || !bytes.HasPrefix(reply[header:], []byte(replyMark)) {
+	if !ok || p.fence || !bytes.HasPrefix(reply[header:], []byte(replyMark)) {
 		return reply, nil
 	}
 	commands, result := resp.CutBulk(reply[header+len(replyMark):])

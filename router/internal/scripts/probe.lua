@@ -1,4 +1,4 @@
--- Runs the function `script`, and reports the keys of its commands. See probe.go.
+-- Precedes run.lua, and reports the keys of the script's commands. See probe.go.
 -- Comments take whole lines, because the code is joined into one line. The multi-key sections are omitted for a script
 -- whose commands all have one key.
 
@@ -80,25 +80,9 @@ local function watch(call)
 		return call(...)
 	end
 end
-local api = setmetatable({call = watch(redis.call), pcall = watch(redis.pcall)}, {__index = redis})
 
--- line is where the script failed, or 0 if a tail call has removed its frame.
-local line = 0
-local function lineAt(level) return tonumber(match(select(2, pcall(error, '', level + 2)), ':(%d+): $')) end
-local ok, result = xpcall(function() return script(api, api) end, function(failure)
-	local own = lineAt(1)
-	line = lineAt(2) or lineAt(3) or 0
-	if line == own then line = lineAt(2) ~= own and lineAt(4) or 0 end
-	return failure
-end)
-
-report = table.concat(report) .. (entries > maxEntries and '!' or '')
-if ok then return {'codis-probe', report, result} end
-if #report > 16384 then report = string.sub(report, 1, 16384) .. '!' end
-local mark = ' codis-probe:' .. line .. ':' .. string.gsub(report, '.', function(c) return string.format('%02x', string.byte(c)) end) .. ';'
-if type(result) == 'string' then
-	result = result .. mark
-elseif type(result) == 'table' and type(result.err) == 'string' then
-	result.err = result.err .. mark
+local function conclude(ok, result)
+	report = table.concat(report) .. (entries > maxEntries and '!' or '')
+	if ok then return true, {'codis-probe', report, result} end
+	return false, #report > 16384 and string.sub(report, 1, 16384) .. '!' or report
 end
-error(result, 0)

@@ -244,6 +244,9 @@ func (l *Loaded) Has(c *Cache, sha []byte) bool {
 // Add records that the server has a script.
 func (l *Loaded) Add(c *Cache, sha string) { l.current(c)[sha] = true }
 
+// Remove records that the server has lost a script.
+func (l *Loaded) Remove(sha []byte) { delete(l.members, string(sha)) }
+
 // Seen remembers the EVAL scripts that an event loop has cached, so that the loop locks the cache only once per script.
 type Seen struct{ set[uint64] }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"codis/admin"
 	"codis/admin/node/internal/nodetest"
@@ -72,11 +73,23 @@ func (a *auto) job(line string) int64 { return nodetest.Do(a.t, a.addr, strings.
 
 func (a *auto) state() *topology.State { return a.Nodes[0].Store().State() }
 
+// stray is the start of a script call that declares one key and reads another, which gets their family a rule.
+const stray = "EVAL return(1+redis.call('exists',ARGV[1])*0) 1 "
+
+// wantRules checks the prefixes of the rules, and the exact keys that no prefix covers.
 func (a *auto) wantRules(want string) {
 	a.t.Helper()
 	var got []string
-	for _, r := range a.state().Rules {
-		got = append(got, r.Prefixes...)
+	s := a.state()
+	for _, r := range s.Rules {
+		for i, prefix := range r.Prefixes {
+			if r.Kind == topology.RuleExact {
+				if _, by := s.Placement().Locate(*r.DB, []byte(r.Keys()[i])); by.Name != r.Name {
+					continue
+				}
+			}
+			got = append(got, prefix+strings.Repeat("ID"+r.Separator, len(r.Separator)))
+		}
 	}
 	if text := strings.Join(slices.Sorted(slices.Values(got)), " "); text != want {
 		a.t.Fatalf("got rules %q, want %q", text, want)
@@ -116,14 +129,14 @@ func TestAutomaticRulesStartNarrow(t *testing.T) {
 		clients.Go(func() { a.want(fmt.Sprintf("MSETNX cart:%d 1 cart:%d 1", i, i+100), "1") })
 	}
 	clients.Wait()
-	if jobs := len(a.state().Jobs); jobs > 6 {
+	if jobs := len(a.state().Jobs); jobs > 8 {
 		t.Errorf("two families took %d jobs", jobs)
 	}
 	a.want("RPUSH in x; BLMOVE in out LEFT LEFT 0", "x")
 	a.want("RPUSH ids 1 2; MSET weight_1 9 weight_2 8; SORT ids BY weight_* LIMIT 0 1", "2")
 	a.want("SET user:moved 7; MOVE user:moved 1; SELECT 1; GET user:moved", "7")
 	a.want("MOVE user:count 99", "DB index is out of range")
-	a.want("SELECT 2; SET a 1; SET b 1; MULTI; DBSIZE; EXEC", "2")
+	a.want("SELECT 2; SET a 1; MULTI; INCR b; DBSIZE; EXEC", "2")
 	a.await("the last job", func(s *topology.State) bool { _, running := s.RuleJob(); return !running })
 	if left := a.do("CODIS.COLOCATE SUGGEST") + a.do("CODIS.FSCK"); strings.Trim(left, "[]") != "" {
 		t.Errorf("left to an operator: %s", left)
@@ -220,18 +233,27 @@ func TestSlowAutomaticJob(t *testing.T) {
 	a := newAuto(t, 2, 2)
 	a.fill("q:", 200, "v")
 	a.want("CODIS.CONFIG SET migrate-keys-per-second 1 hold-deadline 100ms")
-	a.want("EVAL return(redis.call('incr',KEYS[1])) 2 q:a q:far", "TRYAGAIN", "nothing was run") // one of them must move, whichever group gets the rule
+	first := make(chan string)
+	go func() { first <- a.do(stray + "q:a q:far") }()
 	a.await("the job", func(s *topology.State) bool { _, running := s.AutomaticJob(); return running })
-	a.want("MULTI; INCR q:a; INCR other; EXEC", "TRYAGAIN", "nothing was run")
+	a.want("MULTI; INCR one; INCR other; EXEC; MSETNX a 1 b 1 c 1", "1") // these need no rule that overlaps
+	time.Sleep(300 * time.Millisecond)
+	if _, running := a.state().AutomaticJob(); !running {
+		t.Fatal("the slow job has ended")
+	}
 
 	// The jobs now last about a second, and the operator's commands wait for them.
 	a.want("CODIS.CONFIG SET migrate-keys-per-second 100")
 	nodetest.WaitDone(t, a.addr, a.job("CODIS.MIGRATE 0 0 2"))
-	a.want("EVAL return(redis.call('incr',KEYS[1])) 2 q:a q:far", "1")
+	if reply := <-first; reply != "1" {
+		t.Errorf("a request that has waited for longer than hold-deadline got %q", reply)
+	}
 	nodetest.Binary(t)
 	a.fill("r:", 400, "v")
-	a.do("EVAL return(1) 2 r:1 r:2")
-	a.await("the job", func(s *topology.State) bool { return len(s.Rules) == 2 })
+	rules := len(a.state().Rules)
+	go func() { first <- a.do(stray + "r:1 r:2") }()
+	defer func() { <-first }()
+	a.await("the job", func(s *topology.State) bool { return len(s.Rules) > rules })
 	nodetest.WantExit(t, 0, "", "backup", t.TempDir()+"/backup", "--addr", a.addr)
 }
 
@@ -271,24 +293,29 @@ func TestAutomaticRuleOutlastsFailover(t *testing.T) {
 func TestAutomaticRulesAreBounded(t *testing.T) {
 	a := newAuto(t, 1, 2, "--maxmemory", "20mb")
 	a.fill("big:", 60, strings.Repeat("v", 100_000))
-	a.want("EVAL return 2 big:1 big:2", "CROSSSLOT", "or run CODIS.COLOCATE ADD big PREFIX big:", "more than 25%", "colocate-max-share")
+	a.want("EVAL return(redis.call('keys','big:*')) 1 big:1", "CROSSSLOT", "or run CODIS.COLOCATE ADD big PREFIX big:", "more than 25%", "colocate-max-share")
 	a.want("MULTI; SET a 1; SET b 1; EVAL return 0; EXEC; ACL SETUSER app on >pw ~t:42:* ~odd:*:x +@all role:read", "OK")
-	a.want("AUTH app pw; EVAL return(5) 2 t:42:a t:42:b", "5")
+	a.want("AUTH app pw; EVAL return(#redis.call('keys','t:42:*')) 1 t:42:a", "0")
 	a.wantRules("a{} b{} t:42:")
 	if list := a.do("AUTH app pw; CODIS.COLOCATE LIST") + a.do("AUTH app pw; CODIS.HISTORY"); strings.Contains(list, "a{}") || !strings.Contains(list, "t:42:") {
 		t.Errorf("the user sees %s", list)
 	}
 	a.want("AUTH app pw; CODIS.EXPORT", "NOPERM")
-	a.want("CODIS.CONFIG SET colocate-max-jobs 2; MULTI; SET c 1; SET d 1; EXEC", "EXECABORT", "CROSSSLOT", "colocate-max-jobs")
-	a.want("EXISTS c d", "0")
+	a.want("CODIS.CONFIG SET colocate-max-jobs 2; MULTI; SET {c} 1; SET {d} 1; EXEC", "OK") // the refusal has not counted
+	a.want("MULTI; SET {e} 1; SET {f} 1; EXEC", "EXECABORT", "CROSSSLOT", "colocate-max-jobs")
+	a.want("EXISTS {e} {f}", "0")
+	a.want("MULTI; SET g 1; SET h 1; EXEC", "OK") // exact keys are not limited
+	rules := len(a.state().Rules)
 	a.want("CODIS.CONFIG SET colocate suggest colocate-max-jobs 100; RENAME a e", "CROSSSLOT")
-	a.wantRules("a{} b{} t:42:")
+	if now := a.state().Rules; len(now) != rules {
+		t.Errorf("got rules %v", now)
+	}
 }
 
 func TestOperatorOverridesAutomaticRules(t *testing.T) {
 	a := newAuto(t, 1, 2)
 	a.fill("q:", 100, "v")
-	a.want("EVAL return(1) 2 q:1 q:2; EVAL return(1) 2 r:a:1 r:a:2", "1")
+	a.want(stray+"q:1 q:2; "+stray+"r:a:1 r:a:2", "1")
 	nodetest.WaitDone(t, a.addr, a.job("CODIS.COLOCATE ADD wider PREFIX r:"))
 	a.want("CODIS.COLOCATE ADD narrower PREFIX q:1 DRYRUN", "is deleted first")
 	a.wantRules("q: r:")
@@ -302,7 +329,7 @@ func TestOperatorOverridesAutomaticRules(t *testing.T) {
 	a.fill("c:", 200, "v")
 	a.want("CODIS.CONFIG SET migrate-keys-per-second 1")
 	refused := make(chan string)
-	go func() { refused <- a.do("EVAL return(1) 2 c:1 c:2") }()
+	go func() { refused <- a.do("EVAL return(redis.call('keys','c:*')) 1 c:1") }()
 	a.await("the job", func(s *topology.State) bool { _, running := s.AutomaticJob(); return running })
 	job, _ := a.state().AutomaticJob()
 	a.want(fmt.Sprint("CODIS.JOB ", job.ID, " CANCEL"))
@@ -312,26 +339,33 @@ func TestOperatorOverridesAutomaticRules(t *testing.T) {
 func TestGrowthAppliesRecordedRules(t *testing.T) {
 	a := newAuto(t, 2, 1)
 	a.want("CODIS.GROUP ADD 2 " + resptest.StartRedis(t).Addr + "; ACL SETUSER app on >pw ~t:42:* +@all")
-	a.want("AUTH app pw; MSETNX t:42:a 1 t:42:b 2")
-	for _, name := range []string{"ann", "bob", "eve", "joe"} { // one user's prefixes would become u:
-		a.want(fmt.Sprintf("ACL SETUSER %[1]s on >pw ~u:%[1]s:* +@all; AUTH %[1]s pw; MSETNX u:%[1]s:1 1 u:%[1]s:2 2", name), "1")
+	repeated := func(format string) (lines string) { // fewer requests are left to rules for exact keys
+		for i := range 8 {
+			lines += "; " + fmt.Sprintf(format, 2*i, 2*i+1)
+		}
+		return lines
 	}
-	a.want("MULTI; MSET cache:1 a cache:2 b; EXPIRE cache:1 100; EXEC; EVAL return(redis.call('incr',KEYS[1]..':n')) 1 dramatiq", "1")
-	a.fill("big:", 60, strings.Repeat("v", 100_000))
+	a.want("AUTH app pw" + repeated("MSETNX t:42:x:%d 1 t:42:x:%d 2") + "; MSETNX t:42:a 1 t:42:b 1")
+	for _, name := range []string{"ann", "bob", "eve", "joe"} { // one user's prefixes would become u:
+		a.want(fmt.Sprintf("ACL SETUSER %[1]s on >pw ~u:%[1]s:* +@all; AUTH %[1]s pw", name)+repeated("MSETNX u:"+name+":%d 1 u:"+name+":%d 2"), "1")
+	}
+	a.want("MULTI; MSET cache:1 a cache:2 b; EXPIRE cache:1 100; EXPIRE cache:2 100; EXEC; EVAL return(redis.call('incr',KEYS[1]..':n')) 1 dramatiq", "1")
+	a.want("PING" + repeated("MSETNX obj:%[1]d 1 obj:%[1]d:tags %d"))
+	a.fill("big:", 70, strings.Repeat("v", 100_000))
 	a.servers[0].Do(t, "CONFIG", "SET", "maxmemory", "20mb")
 	nodetest.WaitText(t, a.addr, "CODIS.JSON CODIS.INFO", `"size_bytes":20971520`)
-	a.want("RENAME big:1 big:100; CODIS.REBALANCE", "BUSY", "colocate-max-share", "PREFIX big:")
+	a.want("PING"+repeated("RENAME big:%d big:%d")+"; CODIS.REBALANCE", "BUSY", "colocate-max-share", "PREFIX big:")
 	a.want("CODIS.CONFIG SET colocate-max-share 50; CODIS.REBALANCE DRYRUN", "an automatic rule keeps together keys dramatiq*")
 	a.wantRules("")
 	nodetest.WaitDone(t, a.addr, a.job("CODIS.REBALANCE"))
-	a.wantRules("big: cache: dramatiq t:42: u:ann: u:bob: u:eve: u:joe:")
+	a.wantRules("big: dramatiq obj:ID: t:42:x: u:ann: u:bob: u:eve: u:joe:")
 	a.want("EVAL return(redis.call('incr',KEYS[1]..':n')) 1 dramatiq", "2")
-	a.want("CODIS.CONFIG GET transactions", "one-slot")
+	a.want("RENAME t:42:a t:42:b", "OK")
 }
 
 func TestWideAutomaticRuleIsReported(t *testing.T) {
 	a := newAuto(t, 1, 2)
-	a.want("EVAL return(1) 2 q:1 q:2", "1")
+	a.want(stray+"q:1 q:2", "1")
 	a.fill("q:", 12_000, "v")
 	a.fill("other:", 1000, "v")
 	nodetest.AwaitWarning(t, a.addr, "colocation-skew", "% of the keys")

@@ -54,7 +54,7 @@ func TestSuggestedRulesAllowGrowth(t *testing.T) {
 func TestNewScriptPausesMigration(t *testing.T) {
 	t.Parallel()
 	c := nodetest.NewCluster(t, 1, []string{resptest.StartRedis(t).Addr})
-	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "colocate", "suggest")
+	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "colocate", "suggest", "script-keys", "warn")
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "ADD", "2", resptest.StartRedis(t).Addr)
 	fill := []string{"MSET"}
 	for i := range 20000 {

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -68,12 +69,17 @@ var (
 		newer:  [][]string{{"CODIS.CONFIG", "SET", "journal-max-age", "1h"}, {"CODIS.JOURNAL", "PURGE"}},
 		stored: []string{" running 64 ", " paused 4 ", " running 8 ", `"busy-after": "20s"`, "~shop:*", "bull:", `"kept-copy-max-age": "48h"`},
 	}
+	format8 = &release{
+		commit: "d6c327a", format: 8,
+		newer:  [][]string{{"CODIS.CONFIG", "SET", "transactions", "batch"}, {"CODIS.COLOCATE", "ADD", "users", "PREFIX", "user:", "SEPARATOR", ":"}},
+		stored: []string{" running 64 ", " paused 4 ", " running 8 ", `"busy-after": "20s"`, "~shop:*", "bull:", `"journal-max-age": "12h"`},
+	}
 )
 
 // forEachRelease runs a parallel subtest for each release.
 func forEachRelease(t *testing.T, test func(*testing.T, *release)) {
 	t.Parallel()
-	for _, r := range []*release{format4, format5, format6, format7} {
+	for _, r := range []*release{format4, format5, format6, format7, format8} {
 		t.Run(r.commit, func(t *testing.T) {
 			t.Parallel()
 			test(t, r)
@@ -154,8 +160,13 @@ func testUpgradeOfReleasedData(t *testing.T, r *release) {
 	if got := waitReleasedData(t, nodes[0].Addr); got != want {
 		t.Errorf("all are upgraded: got\n%s, want\n%s", got, want)
 	}
-	nodetest.WaitText(t, nodes[0].Addr, "CODIS.CONFIG GET colocate", "suggest")
+	for name, value := range keptSettings {
+		nodetest.WaitText(t, nodes[0].Addr, "CODIS.CONFIG GET "+name, value)
+	}
 }
+
+// keptSettings are the settings that an upgrade adds, because new clusters have other defaults.
+var keptSettings = map[string]string{"colocate": "suggest", "transactions": "one-slot", "script-keys": "warn"}
 
 // TestManagedUpgrade upgrades a managed cluster without restarting its servers. Their directories then survive a power cut,
 // after which one machine has a new address. Finally the cluster moves to a second site.
@@ -200,7 +211,10 @@ func waitReleasedData(t *testing.T, addr string) string {
 	})
 	var export map[string]json.RawMessage
 	nodetest.Must(t, json.Unmarshal([]byte(nodetest.ExportTopology(t, addr)), &export))
-	settings := strings.Replace(string(export["settings"]), "\n    \"colocate\": \"suggest\",", "", 1) // format 8 adds it, to keep the behavior
+	var values map[string]string
+	nodetest.Must(t, json.Unmarshal(export["settings"], &values))
+	maps.DeleteFunc(values, func(name, value string) bool { return keptSettings[name] == value })
+	settings, _ := json.MarshalIndent(values, "", " ")
 	text := fmt.Sprintf("%s\n%s\n%s\n%s\n%s\n", export["groups"], export["slots"], settings, export["secrets_left_out"], export["rules"])
 	var jobs []struct {
 		ID    uint64

@@ -51,7 +51,7 @@ const viewsByKind = { node: "Nodes", job: "Jobs" };
 /** @type {Record<string, string[]>} */
 const viewsByCode = {
   Machines: ["automation-blocked", "automation-paused", "task-failed", "supervisor", "memory-overcommitted", "shared-host", "shared-zone"],
-  Slots: ["slots-unassigned", "cross-slot", "script-keys"],
+  Slots: ["slots-unassigned", "cross-slot", "script-keys", "colocation-skew", "colocation-full"],
   Nodes: ["voters-few", "voters-even", "nonvoters", "unconfirmed", "versions"],
   Sites: ["site-unreachable", "site-abandoned", "standby-incomplete", "standby-lag"],
   Groups: ["masters-down", "refused"],

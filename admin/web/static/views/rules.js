@@ -41,7 +41,7 @@ export function rulesCard(epoch) {
       { label: "Database", cell: (r) => String(r.db ?? "all") },
       { label: "Prefixes", wide: true, cell: (r) => (r.prefixes.length > 0 ? h("code", {}, r.prefixes.join(" ")) : "all keys") },
       { label: "Added by", wide: true, cell: (r) => (r.automatic ? `automatic: ${[r.command, r.client].filter(Boolean).join(" from ")}` : "an operator") },
-      { label: "Slot", numeric: true, cell: (r) => String(r.slot) },
+      { label: "Slot", numeric: true, cell: (r) => ({ object: `by ID before ${r.separator}`, split: "split" })[r.kind] ?? String(r.slot) },
       { label: "Group", cell: (r) => groupChip(r.group) },
       { label: "Keys", numeric: true, cell: (r) => count(r.keys) },
       { label: "Memory", numeric: true, cell: (r) => bytes(r.bytes) },
@@ -57,14 +57,16 @@ export function rulesCard(epoch) {
 
 function addRule() {
   ruleDialog({
-    title: "Add a co-location rule", label: "Add the rule", values: { name: "", db: "", prefixes: "" },
+    title: "Add a co-location rule", label: "Add the rule", values: { name: "", db: "", prefixes: "", separator: "" },
     body: (form) => [
       field({ label: "Name", id: "f-name" }, input(form, "name", { required: true, autofocus: true })),
       field({ label: "Key prefixes", id: "f-prefixes", help: "One per line. Leave empty for a whole database." }, area(form, "prefixes", { rows: 3, help: true })),
       field({ label: "Database", id: "f-db", help: "Leave empty for all databases." }, input(form, "db", { type: "number", min: 0, help: true })),
+      field({ label: "Separator", id: "f-separator", help: "Keeps together only the keys with the same ID between the prefix and this character. Leave empty for one slot." },
+        input(form, "separator", { maxlength: 1, help: true })),
     ],
-    send: ({ name, db, prefixes }, dry) => post("/colocation/rules", {
-      name: name.trim(), db: db === "" ? undefined : Number(db), prefixes: prefixes.split("\n").map((p) => p.trim()).filter(Boolean), dry_run: dry,
+    send: ({ name, db, prefixes, separator }, dry) => post("/colocation/rules", {
+      name: name.trim(), separator: separator || undefined, db: db === "" ? undefined : Number(db), prefixes: prefixes.split("\n").map((p) => p.trim()).filter(Boolean), dry_run: dry,
     }),
   });
 }
@@ -99,7 +101,7 @@ function ruleDialog({ label, body, send, ...dialog }) {
 }
 
 const planView = (plan) => h("div", { class: "plan", role: "status" },
-  h("p", {}, `Rule: ${plural(plan.keys, "key")}, ${bytes(plan.bytes)}, in slot ${plan.slot} of group ${plan.group}`),
+  h("p", {}, `Rule: ${plural(plan.keys, "key")}, ${bytes(plan.bytes)}, ${plan.sharded ? "in all groups" : `in slot ${plan.slot} of group ${plan.group}`}`),
   plan.ready && h("p", {}, `To migrate: ${plural(plan.move_keys, "key")}, ${bytes(plan.move_bytes)}, ${span(plan.duration_s)}`),
   h("ul", { class: "checks" }, plan.checks.filter((check) => check.result !== "ok").map((check) =>
     h("li", {}, lamp(check.result === "fail" ? "alarm" : "warning", check.text)))));

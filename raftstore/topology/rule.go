@@ -1,0 +1,202 @@
+package topology
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// RuleKindsFormat is the first format with a Rule.Kind, concurrent rule jobs, and the settings transactions batch and script-keys check.
+const RuleKindsFormat Format = 9
+
+// RuleKind says what a rule does with the keys that it matches. Only a RuleSplit can overlap a rule of its own kind. Where rules of different kinds do,
+// RulePin takes precedence over RuleExact, and that over RuleObject.
+type RuleKind string
+
+const (
+	// RulePin puts the keys in the rule's slot.
+	RulePin RuleKind = ""
+	// RuleExact is like RulePin, but each of its Prefixes is the ExactKey of one key without a hash tag. Keys that have this name as
+	// their tag stay where they are, so its job needs no scan.
+	RuleExact RuleKind = "exact"
+	// RuleObject hashes a key by its prefix and the ID that follows, up to the next Separator. It has no slot.
+	RuleObject RuleKind = "object"
+	// RuleSplit moves no keys, but lets transactions on them run separately on each group. It has no slot.
+	RuleSplit RuleKind = "split"
+)
+
+// UnmarshalText implements encoding.TextUnmarshaler. It rejects unknown values.
+func (k *RuleKind) UnmarshalText(text []byte) error {
+	return decodeEnum(k, text, RulePin, RuleExact, RuleObject, RuleSplit)
+}
+
+// Rule is a co-location rule. It keeps keys that are used together in one slot.
+type Rule struct {
+	Name string `json:"name"`
+	// DB limits the rule to one database; nil means all. Without Prefixes, the rule matches the whole database and
+	// takes precedence over prefix rules.
+	DB *int `json:"db,omitempty"`
+	// Prefixes are compared with a key's hash tag, or with the whole key if it has none. So a rule never separates keys
+	// that share a tag. Within a database and kind, no prefix of any rule starts with another. See also Exact.
+	Prefixes []string `json:"prefixes,omitempty"`
+	// Slot is 0 unless HasSlot is true.
+	Slot int `json:"slot"`
+	// Except lists the groups for which the rule is not in effect, while a job adds or deletes it. A key that would belong to one
+	// of these groups without the rule stays there.
+	Except []int `json:"except,omitempty"`
+	// Replaces lists the narrower rules that a running job is merging into this one. They still apply to the keys that Except
+	// excludes.
+	Replaces []FormerRule `json:"replaces,omitempty"`
+	// Auto is nil for an operator's rule.
+	Auto *Automatic `json:"auto,omitempty"`
+	Kind RuleKind   `json:"kind,omitempty"`
+	// Separator is the ASCII character that ends the ID in a RuleObject.
+	Separator string `json:"separator,omitempty"`
+	// ExceptPairs replaces Except in a RuleObject, whose keys move from every group to every other. It is sorted.
+	ExceptPairs []GroupPair `json:"except_pairs,omitempty"`
+}
+
+// GroupPair holds the group that a key belongs to without a rule, and then its group with the rule.
+type GroupPair [2]int
+
+// FormerRule is a Rule that is being replaced, or has been deleted.
+type FormerRule struct {
+	Name      string     `json:"name"`
+	DB        *int       `json:"db,omitempty"`
+	Prefixes  []string   `json:"prefixes"`
+	Slot      int        `json:"slot"`
+	Auto      *Automatic `json:"auto,omitempty"`
+	Kind      RuleKind   `json:"kind,omitempty"`
+	Separator string     `json:"separator,omitempty"`
+}
+
+// Rule returns the rule as it was.
+func (f FormerRule) Rule() Rule {
+	return Rule{Name: f.Name, DB: f.DB, Prefixes: f.Prefixes, Slot: f.Slot, Auto: f.Auto, Kind: f.Kind, Separator: f.Separator}
+}
+
+func (r Rule) former() (rules []Rule) {
+	for _, f := range r.Replaces {
+		rules = append(rules, f.Rule())
+	}
+	return rules
+}
+
+// HasSlot reports whether all keys of the rule share its Slot.
+func (r Rule) HasSlot() bool { return r.Kind == RulePin || r.Kind == RuleExact }
+
+// Partial reports whether a job has put the rule in effect for only some of its keys.
+func (r Rule) Partial() bool { return len(r.Except)+len(r.ExceptPairs) > 0 }
+
+// complete returns the rule as it is once its job has added it.
+func (r Rule) complete() Rule {
+	r.Except, r.ExceptPairs, r.Replaces = nil, nil, nil
+	return r
+}
+
+// ExactKey returns the entry for a key in the Prefixes of a RuleExact. It escapes what a prefix cannot contain.
+func ExactKey(name []byte) string {
+	quoted := strconv.Quote(string(name))
+	return strings.ReplaceAll(quoted[1:len(quoted)-1], "{", `\x7b`) + Exact
+}
+
+// Literals returns the rule's Prefixes without the escapes of ExactKey.
+func (r Rule) Literals() []string {
+	if r.Kind != RuleExact {
+		return r.Prefixes
+	}
+	var literals []string
+	for _, name := range r.Keys() {
+		literals = append(literals, name+Exact)
+	}
+	return literals
+}
+
+// Keys returns the names of the keys of a RuleExact, and nil for any other rule.
+func (r Rule) Keys() (names []string) {
+	for i := 0; r.Kind == RuleExact && i < len(r.Prefixes); i++ {
+		name := strings.TrimSuffix(r.Prefixes[i], Exact)
+		if strings.Contains(name, `\`) {
+			name, _ = strconv.Unquote(`"` + name + `"`) // check has verified it
+		}
+		names = append(names, name)
+	}
+	return names
+}
+
+func (r Rule) equal(o Rule) bool {
+	return r.same(o) && slices.Equal(r.Except, o.Except) && slices.Equal(r.ExceptPairs, o.ExceptPairs) && slices.EqualFunc(r.former(), o.former(), Rule.same)
+}
+
+// same reports whether two rules are equal, ignoring the fields that track a job's progress.
+func (r Rule) same(o Rule) bool {
+	return r.Name == o.Name && r.Slot == o.Slot && r.database() == o.database() && slices.Equal(r.Prefixes, o.Prefixes) &&
+		r.Kind == o.Kind && r.Separator == o.Separator
+}
+
+// covers reports whether o is a prefix rule of the same kind, and r matches every key that o matches.
+func (r Rule) covers(o Rule) bool {
+	if len(o.Prefixes) == 0 || r.Kind != o.Kind || r.DB != nil && r.database() != o.database() {
+		return false
+	}
+	return len(r.Prefixes) == 0 || !slices.ContainsFunc(o.Prefixes, func(p string) bool {
+		return !slices.ContainsFunc(r.Prefixes, func(wider string) bool { return strings.HasPrefix(p, wider) })
+	})
+}
+
+// Overlaps reports whether some key matches both rules.
+func (r Rule) Overlaps(o Rule) bool {
+	if r.DB != nil && o.DB != nil && *r.DB != *o.DB {
+		return false
+	}
+	theirs := o.Literals()
+	return len(r.Prefixes) == 0 || len(o.Prefixes) == 0 || slices.ContainsFunc(r.Literals(), func(p string) bool {
+		_, ok := overlapping(theirs, p)
+		return ok
+	})
+}
+
+func overlapping(prefixes []string, p string) (string, bool) {
+	for _, other := range prefixes {
+		if strings.HasPrefix(p, other) || strings.HasPrefix(other, p) {
+			return other, true
+		}
+	}
+	return "", false
+}
+
+const anyDatabase = -1
+
+func (r Rule) database() int {
+	if r.DB == nil {
+		return anyDatabase
+	}
+	return *r.DB
+}
+
+// scope describes the keys that the rule matches.
+func (r Rule) scope() string {
+	text := fmt.Sprintf("prefixes %q", r.Prefixes)
+	switch {
+	case len(r.Prefixes) == 0 && r.DB != nil:
+		return fmt.Sprintf("database %d", *r.DB)
+	case r.Kind == RuleExact:
+		text = fmt.Sprintf("keys %q", r.Keys())
+	}
+	if r.DB != nil {
+		text += fmt.Sprintf(" in database %d", *r.DB)
+	}
+	return text
+}
+
+// effect describes what the rule does with its keys.
+func (r Rule) effect() string {
+	switch r.Kind {
+	case RuleObject:
+		return "by the ID before " + r.Separator
+	case RuleSplit:
+		return "to split transactions"
+	}
+	return fmt.Sprint("in slot ", r.Slot)
+}

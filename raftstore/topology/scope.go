@@ -1,0 +1,144 @@
+package topology
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+)
+
+// Scope describes the keys that are certain to be in one slot, as opposed to those that hash to it by chance. The first Selector that
+// matches a key decides.
+type Scope []Selector
+
+// Selector matches keys by their name or hash tag.
+type Selector struct {
+	Kind SelectorKind
+	Text string
+	// Excludes is set if the keys are not in the scope.
+	Excludes bool
+}
+
+// SelectorKind says how a Selector matches.
+type SelectorKind byte
+
+const (
+	// SelectKey matches the key with that name.
+	SelectKey SelectorKind = 'k'
+	// SelectTag matches the keys with that HashTag.
+	SelectTag SelectorKind = 't'
+	// SelectPrefix matches the keys whose HashTag starts with the text.
+	SelectPrefix SelectorKind = 'p'
+)
+
+// Scope appends to dst the scope of a slot in a database: the keys of the rules in that slot, and those that have the same Tag as
+// one of the given keys, if that puts them there.
+func (p *Placement) Scope(dst Scope, db, slot int, keys [][]byte) Scope {
+	if home, whole := p.DatabaseSlot(db); whole {
+		return append(dst, Selector{Kind: SelectPrefix, Excludes: home != slot})
+	}
+	dst = p.appendResidents(dst, db, slot)
+	var last []byte
+	for i, key := range keys {
+		if tag := p.Tag(db, key); i == 0 || !bytes.Equal(tag, last) {
+			dst, last = p.appendTag(dst, db, slot, tag), tag
+		}
+	}
+	return dst
+}
+
+func (p *Placement) appendResidents(dst Scope, db, slot int) Scope {
+	if p == nil {
+		return dst
+	}
+	for _, r := range p.residents[slot] {
+		if r.DB != nil && *r.DB != db {
+			continue
+		}
+		for _, literal := range r.Literals() {
+			one := selectorOf(r.Kind, literal)
+			// A rule that takes precedence may have the keys.
+			if r.Kind == RulePin && p.pins.whole(db) == nil || p.Slot(db, []byte(one.Text)) == slot {
+				dst = append(dst, one)
+			}
+		}
+	}
+	return dst
+}
+
+func selectorOf(kind RuleKind, literal string) Selector {
+	switch text, exact := strings.CutSuffix(literal, Exact); {
+	case kind == RuleExact:
+		return Selector{Kind: SelectKey, Text: text}
+	case exact:
+		return Selector{Kind: SelectTag, Text: text}
+	}
+	return Selector{Kind: SelectPrefix, Text: literal}
+}
+
+// appendTag appends the selectors for the keys with a Tag, as far as they are in a slot.
+func (p *Placement) appendTag(dst Scope, db, slot int, tag []byte) Scope {
+	own := Selector{Kind: SelectTag, Text: string(tag)}
+	if p == nil {
+		own.Excludes = hashSlot(tag) != slot
+		return append(dst, own)
+	}
+	if pin := p.pins.find(db, tag); pin != nil && pin.rule.owners == nil { // it is a resident
+		return dst
+	}
+	if home, _ := p.locate(db, tag, tag, false); home != slot {
+		return dst
+	}
+	dst = p.exact.appendExclusions(dst, db, own.Text+Exact)
+	if e := p.objects.find(db, tag); e != nil && e.rule.owners == nil && p.pins.whole(db) == nil {
+		members := own.Text + e.rule.Separator
+		dst = p.pins.appendExclusions(p.exact.appendExclusions(dst, db, members), db, members)
+		dst = append(dst, Selector{Kind: SelectPrefix, Text: members})
+	}
+	return append(dst, own)
+}
+
+// appendExclusions excludes the keys of the layer that start with a prefix.
+func (l *layer) appendExclusions(dst Scope, db int, prefix string) Scope {
+	tables := [2]prefixTable{l.everywhere}
+	if db < len(l.databases) {
+		tables[1] = l.databases[db].prefixes
+	}
+	for _, t := range tables {
+		at, _ := slices.BinarySearchFunc(t, prefix, func(e prefixEntry, prefix string) int { return strings.Compare(e.prefix, prefix) })
+		for ; at < len(t) && strings.HasPrefix(t[at].prefix, prefix); at++ {
+			one := selectorOf(t[at].rule.Kind, t[at].prefix)
+			one.Excludes = true
+			dst = append(dst, one)
+		}
+	}
+	return dst
+}
+
+// Includes reports whether a key is in the scope.
+func (s Scope) Includes(key []byte) bool {
+	tag := HashTag(key)
+	for _, one := range s {
+		switch {
+		case one.Kind == SelectKey && one.Text == string(key), one.Kind == SelectTag && one.Text == string(tag),
+			one.Kind == SelectPrefix && len(tag) >= len(one.Text) && one.Text == string(tag[:len(one.Text)]):
+			return !one.Excludes
+		}
+	}
+	return false
+}
+
+// IncludesAll reports whether the keys that start with a prefix are in the scope, apart from those whose hash tag begins after it.
+func (s Scope) IncludesAll(prefix []byte) bool {
+	if len(HashTag(prefix)) < len(prefix) {
+		return s.Includes(prefix)
+	}
+	for _, one := range s {
+		if one.Excludes && strings.HasPrefix(one.Text, string(prefix)) {
+			return false
+		}
+		if one.Kind == SelectPrefix && strings.HasPrefix(string(prefix), one.Text) {
+			return !one.Excludes
+		}
+	}
+	return false
+}

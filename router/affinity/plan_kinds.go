@@ -1,0 +1,238 @@
+package affinity
+
+import (
+	"fmt"
+	"slices"
+
+	"codis/raftstore/topology"
+)
+
+// This file plans one rule of each kind. A method returns nil if that kind cannot serve the demand.
+
+// objectOption returns the rule for the outermost object that has enough evidence.
+func (pl planning) objectOption() *Option {
+	if len(pl.Objects) == 0 || pl.state.Format < topology.RuleKindsFormat || pl.hasRuleAboveObjects() {
+		return nil
+	}
+	for _, o := range pl.Objects {
+		rule := pl.newRule(topology.RuleObject, pl.Keys[0].DB, nil)
+		rule.Prefixes, rule.Separator = []string{o.Prefix}, o.Separator
+		var replaced []topology.Rule
+		possible := pl.Reach.includes(o.Prefix)
+		for _, r := range pl.state.Rules {
+			if r.Auto != nil && *r.DB == *rule.DB && o.isOther(r) {
+				o.Evidence--
+			}
+			if r.Kind == topology.RuleObject && r.Overlaps(rule) {
+				replaced, possible = append(replaced, r), possible && pl.mayReplace(r) && r.Separator == o.Separator && o.isInner(r)
+			}
+		}
+		if possible && (o.Evidence <= 0 || pl.unchecked && o.Evidence == innerIDEvidence) {
+			return &Option{Step{Rule: rule, Pinned: true}, pl.checkLimits(rule, replaced)}
+		}
+	}
+	return nil
+}
+
+// isInner reports whether the objects of a rule are parts of objects like o, so that a rule for o separates none of their keys.
+func (o Object) isInner(r topology.Rule) bool {
+	id, ok := idOf(r.Prefixes[0], o.Prefix, o.Separator)
+	return ok && len(o.Prefix)+len(id) < len(r.Prefixes[0])
+}
+
+// hasRuleAboveObjects reports whether a rule that takes precedence over one for objects places some of the demand's keys.
+func (pl planning) hasRuleAboveObjects() bool {
+	isRecorded := pl.Objects[0].ID == "" // its Keys stand for all objects
+	return !isRecorded && slices.ContainsFunc(pl.state.Rules, func(r topology.Rule) bool { return r.HasSlot() && overlap(pl.Keys, keysOf(r)) })
+}
+
+// hasObjectRule reports whether a rule for objects keeps the demand's keys together.
+func (pl planning) hasObjectRule() bool {
+	return len(pl.Objects) > 0 && !pl.hasRuleAboveObjects() && slices.ContainsFunc(pl.Objects, func(o Object) bool {
+		return hasObjectRule(pl.placement, topology.KeyPrefix{DB: pl.Keys[0].DB, Prefix: o.Prefix}, o.Separator)
+	})
+}
+
+// hasObjectRule reports whether a rule keeps together the keys of each object with the given prefix and separator.
+func hasObjectRule(p *topology.Placement, prefix topology.KeyPrefix, separator string) bool {
+	member := []byte(prefix.Prefix + "0" + separator)
+	return len(p.Tag(prefix.DB, member)) < len(member)
+}
+
+// exactOption returns a RuleExact for the keys of one database that are not yet where the others are.
+func (pl planning) exactOption(family []topology.KeyPrefix) *Option {
+	if pl.Names == nil || pl.unchecked || pl.Undeclared && !pl.mayBeNarrow() || pl.state.Format < topology.RuleKindsFormat {
+		return nil
+	}
+	home, pinned, ok := pl.exactHome()
+	if !ok {
+		return nil
+	}
+	var step Step
+	var replaced []topology.Rule
+	for _, key := range pl.Names {
+		slot, by := pl.placement.Locate(key.DB, key.Name)
+		entries := []string{topology.ExactKey(key.Name)}
+		switch hasRule := by != nil && by.HasSlot(); {
+		case isTagged(key), hasRule && slot == home, step.Rule.DB != nil && *step.Rule.DB != key.DB, slices.Contains(step.Rule.Prefixes, entries[0]):
+			continue
+		case hasRule:
+			entries, replaced = by.Prefixes, append(replaced, *by)
+		}
+		if step.Rule.DB == nil {
+			step.Rule = pl.newRule(topology.RuleExact, key.DB, family)
+		}
+		step.Rule.Prefixes, step.Homes = append(step.Rule.Prefixes, entries...), append(step.Homes, slot)
+	}
+	if step.Rule.DB == nil {
+		return nil
+	}
+	if step.Pinned = pinned; pinned {
+		step.Rule.Slot = home
+	}
+	varies := slices.ContainsFunc(family, func(p topology.KeyPrefix) bool { return !isExact(p.Prefix) })
+	if varies && len(pl.Objects) == 0 {
+		step.Wider = pl.prefixOption(family, family)
+	}
+	return &Option{step, pl.checkLimits(step.Rule, replaced)}
+}
+
+func isTagged(k Key) bool { return len(topology.HashTag(k.Name)) < len(k.Name) }
+
+// exactHome returns the slot that the demand's keys must go to, if pinned is set. ok is false if a RuleExact cannot put them in one slot.
+//
+// A key with a hash tag or a RulePin cannot move. Neither can a RuleExact that may have joined such a key, or two requests would move it
+// back and forth. For the same reason, other exact rules always move to the lowest slot.
+func (pl planning) exactHome() (home int, pinned, ok bool) {
+	var fixed, movable []int
+	tagged := slices.ContainsFunc(pl.Names, isTagged)
+	for _, key := range pl.Names {
+		switch slot, by := pl.placement.Locate(key.DB, key.Name); {
+		case by != nil && by.Kind == topology.RuleExact && !tagged && pl.mayReplace(*by) && !pl.hasPin(slot):
+			movable = append(movable, slot)
+		case isTagged(key), by != nil && by.HasSlot():
+			fixed = append(fixed, slot)
+		}
+	}
+	switch {
+	case len(fixed) > 0:
+		return fixed[0], true, len(slices.Compact(fixed)) == 1
+	case len(movable) > 0:
+		return slices.Min(movable), true, true
+	case len(pl.Objects) > 0 && pl.Objects[len(pl.Objects)-1].Evidence == innerIDEvidence: // where a rule for objects would put them
+		inner := pl.Objects[len(pl.Objects)-1]
+		return topology.SlotOf([]byte(inner.Prefix + inner.ID)), true, true
+	}
+	return NoSlot, false, true
+}
+
+// hasPin reports whether a slot has a RulePin.
+func (pl planning) hasPin(slot int) bool {
+	return slices.ContainsFunc(pl.state.Rules, func(r topology.Rule) bool { return r.Kind == topology.RulePin && r.Slot == slot })
+}
+
+// prefixOption returns a RulePin for the first database in which the wanted prefixes do not have their common slot yet.
+func (pl planning) prefixOption(want, family []topology.KeyPrefix) *Option {
+	if !slices.Equal(want, pl.Keys) || !pl.mayBeNarrow() {
+		if want = pl.withinReach(want); want == nil {
+			return &Option{Err: errBeyondReach}
+		}
+	}
+	if pl.ReadOnly && hasDatabase(want) {
+		return &Option{Err: errReadOnly}
+	}
+	var open []topology.KeyPrefix
+	var pins []int
+	for _, key := range want {
+		if rule := pl.placement.Covering(key.DB, []byte(key.Prefix)); rule != nil && !pl.mayReplace(*rule) {
+			pins = append(pins, rule.Slot)
+		} else {
+			open = append(open, key)
+		}
+	}
+	for len(open) > 0 {
+		n := 1
+		for n < len(open) && open[n].DB == open[0].DB {
+			n++
+		}
+		rule, replaced, err := pl.merge(open[:n], family)
+		if err != nil {
+			return &Option{Err: err}
+		}
+		open, pins = open[n:], append(pins, sharedSlots(pl.state, replaced)...)
+		if len(replaced) == 1 && coversAll(keysOf(replaced[0]), keysOf(rule)) && (len(pins) == 0 || pins[0] == replaced[0].Slot) {
+			pins = append(pins, replaced[0].Slot) // the next database's rule joins this one
+			continue
+		}
+		if len(slices.Compact(pins)) > 1 {
+			break
+		}
+		step := Step{Rule: rule, Pinned: len(pins) > 0, Homes: pl.slotsOfRules(rule)}
+		if step.Pinned {
+			step.Rule.Slot = pins[0]
+		}
+		return &Option{step, pl.checkLimits(rule, replaced)}
+	}
+	return &Option{Err: errApart}
+}
+
+// withinReach returns the part of some prefixes that the user may access, or nil if that lacks keys of the demand.
+func (pl planning) withinReach(prefixes []topology.KeyPrefix) []topology.KeyPrefix {
+	within := pl.Reach.clip(prefixes)
+	if pl.mayBeNarrow() && !coversAll(within, pl.Keys) { // the user has passed the check for these
+		return minimal(append(within, pl.Keys...))
+	}
+	if !coversAll(within, pl.Keys) {
+		return nil
+	}
+	return within
+}
+
+// slotsOfRules returns the slots of the rules that have some of a new rule's keys, the prefix rules first.
+func (pl planning) slotsOfRules(rule topology.Rule) (slots []int) {
+	for _, kind := range []topology.RuleKind{topology.RulePin, topology.RuleExact} {
+		for _, r := range pl.state.Rules {
+			if r.Kind == kind && r.Overlaps(rule) && !slices.Contains(slots, r.Slot) {
+				slots = append(slots, r.Slot)
+			}
+		}
+	}
+	return slots
+}
+
+// merge returns one RulePin for prefixes of one database and for the rules of that kind that they overlap.
+func (pl planning) merge(keys, family []topology.KeyPrefix) (rule topology.Rule, replaced []topology.Rule, _ error) {
+	all := slices.Clone(keys)
+	rule = pl.newRule(topology.RulePin, keys[0].DB, family)
+	for _, old := range pl.state.Rules {
+		switch {
+		case old.Kind != topology.RulePin, !overlap(keys, keysOf(old)), old.DB == nil && hasDatabase(keys): // a database rule takes precedence
+		case !pl.mayReplace(old):
+			return rule, nil, fmt.Errorf("the rule would overlap rule %s", old.Name)
+		default:
+			replaced, all = append(replaced, old), append(all, keysOf(old)...)
+			rule.Auto.Requests += old.Auto.Requests
+			rule.Auto.Splittable = rule.Auto.Splittable && old.Auto.Splittable
+		}
+	}
+	if len(replaced) > 0 {
+		rule.Name = replaced[0].Name
+	}
+	for _, p := range minimal(all) {
+		if p.Prefix != "" {
+			rule.Prefixes = append(rule.Prefixes, p.Prefix)
+		}
+	}
+	return rule, replaced, nil
+}
+
+// sharedSlots returns the slots that the given rules share with another RulePin. Some traffic depends on that, so they must keep them.
+func sharedSlots(s *topology.State, rules []topology.Rule) (slots []int) {
+	for _, other := range s.Rules {
+		isGiven := slices.ContainsFunc(rules, func(r topology.Rule) bool { return r.Name == other.Name })
+		if other.Kind == topology.RulePin && !isGiven && slices.ContainsFunc(rules, func(r topology.Rule) bool { return r.Slot == other.Slot }) {
+			slots = append(slots, other.Slot)
+		}
+	}
+	return slots
+}
