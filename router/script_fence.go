@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"codis/raftstore/topology"
 	"codis/router/acl"
@@ -18,8 +19,9 @@ import (
 // runs inside a fence. A function cannot be wrapped, so the server's ACL confines it, as well as a script that has no fence.
 
 const (
-	noScriptText = "-NOSCRIPT No matching script. Please use EVAL.\r\n"
-	stoppedText  = "; it was stopped there, and its earlier writes remain"
+	noScriptText      = "-NOSCRIPT No matching script. Please use EVAL.\r\n"
+	otherDatabaseText = "-CROSSSLOT with script-keys check, a function cannot use another database, and neither can a script that uses _G or loadstring\r\n"
+	stoppedText       = "; it was stopped there, and its earlier writes remain"
 )
 
 // checksScripts reports whether script-keys is check, and a key can be on another server or on its way there.
@@ -125,14 +127,24 @@ func (sa *scriptSampler) stopped(s *session, call *keptCall, commands [][][]byte
 }
 
 // confinedCommands reach only one server, or another database, although the ACL sees no key in them.
-var confinedCommands = []string{"keys", "scan", "randomkey", "dbsize", "flushdb", "flushall", "swapdb", "select", "move"}
+var confinedCommands = []string{"keys", "scan", "copy", "randomkey", "dbsize", "flushdb", "flushall", "swapdb", "select", "move"}
 
-// commandRules returns the ACL rules for the confinedCommands that a call may run. Listing keys needs a rehearsal that has checked
-// the pattern.
+// needsACL reports whether a call must be checked, but a fence would not see its commands.
+func (sa *scriptSampler) needsACL(r *affinity.Request, schedule *sampleSchedule) bool {
+	return sa.l.checksScripts() && (isFunction(r) || schedule.escapes)
+}
+
+// changesDatabase reports whether the ACL denies a command of the script because it may reach another database.
+func (schedule *sampleSchedule) changesDatabase(args [][]byte) bool {
+	return command.OptionIs(args[0], "select") || command.OptionIs(args[0], "move") || command.OptionIs(args[0], "copy") && !schedule.copies
+}
+
+// commandRules returns the ACL rules for the confinedCommands that a call may run, if a rehearsal has shown that to be safe.
 func (sa *scriptSampler) commandRules(s *session, r *affinity.Request) (rules []string) {
 	own := s.rehearsals[callID(r)]
-	for _, name := range confinedCommands[:2] {
-		if user := s.login.account; own != nil && own.lists && (user == nil || user.MayRun(command.Lookup([]byte(name)))) {
+	lists := own != nil && own.lists
+	for i, safe := range []bool{lists, lists, sa.scheduleOf(r, r.Args[1]).copies} {
+		if name, user := confinedCommands[i], s.login.account; safe && (user == nil || user.MayRun(command.Lookup([]byte(name)))) {
 			rules = append(rules, "+"+name)
 		} else {
 			rules = append(rules, "-"+name)
@@ -164,20 +176,28 @@ func (sa *scriptSampler) explainConfined(s *session, b *backend, r *affinity.Req
 	}}
 }
 
-// keyGlobs returns the ACL patterns for a scope, and the names that it includes. Patterns cannot express an exclusion, so such a scope
-// gets only the selectors that precede it.
+// keyGlobs returns the ACL patterns for a scope, and the names that it includes. Patterns cannot express an exclusion, so those that
+// may match an excluded key are left out.
 func keyGlobs(scope topology.Scope) (names [][]byte, globs []string) {
+	var excluded []string
 	for _, one := range scope {
 		glob := acl.EscapeGlob(one.Text)
 		switch {
+		case one.Excludes && one.Kind == topology.SelectKey: // it has no hash tag
+			excluded = append(excluded, one.Text)
+			continue
 		case one.Excludes:
 			return names, globs
-		case one.Kind == topology.SelectKey:
-			names = append(names, []byte(one.Text))
 		case one.Kind == topology.SelectTag:
-			names, globs = append(names, []byte(one.Text)), append(globs, "*{"+glob+"}*")
-		default:
-			globs = append(globs, glob+"*", "*{"+glob+"*}*")
+			globs = append(globs, "*{"+glob+"}*")
+		case one.Kind == topology.SelectPrefix:
+			if globs = append(globs, "*{"+glob+"*}*"); !slices.ContainsFunc(excluded, func(key string) bool { return strings.HasPrefix(key, one.Text) }) {
+				globs = append(globs, glob+"*")
+			}
+			continue
+		}
+		if !slices.Contains(excluded, one.Text) {
+			names = append(names, []byte(one.Text))
 		}
 	}
 	return names, globs

@@ -149,7 +149,7 @@ func (g *scriptGuard) login(s *session, r *affinity.Request, role scriptRole, us
 	}
 	set := []string{"ACL", "SETUSER", user, "on", g.hash}
 	if role.confined {
-		set = append(append(set, "resetkeys"), slotRules(role.caller, g.l.table.Placement, r)...)
+		set = append(append(set, "resetkeys"), slotRules(role.caller, g.l.table.Placement, r, s.rehearsals[callID(r)])...)
 	}
 	if role.confined && g.l.table.Limits.CheckScripts {
 		set = append(set, g.l.scriptSampler.commandRules(s, r)...)
@@ -158,13 +158,17 @@ func (g *scriptGuard) login(s *session, r *affinity.Request, role scriptRole, us
 }
 
 // slotRules returns the ACL key rules that confine a call. They allow the keys that the caller may access and that are in its scope.
-func slotRules(caller *acl.User, p *topology.Placement, r *affinity.Request) []string {
+// rehearsed may be nil.
+func slotRules(caller *acl.User, p *topology.Placement, r *affinity.Request, rehearsed *rehearsal) []string {
 	if _, whole := p.DatabaseSlot(r.DB); whole {
 		return caller.ServerKeyRules()
 	}
 	scope := r.AppendScope(nil, p, r.DB)
 	names, globs := keyGlobs(scope)
 	needsNames := !caller.MayTouchAll() || slices.ContainsFunc(scope, func(one topology.Selector) bool { return one.Excludes })
+	if needsNames && rehearsed != nil && rehearsed.placement == p {
+		names = append(names, rehearsed.keys...)
+	}
 	for _, at := range r.Keys {
 		if needsNames || !scope.Includes(r.Args[at]) {
 			names = append(names, r.Args[at])

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/maphash"
+	"slices"
 	"strings"
 	"time"
 
@@ -49,8 +50,9 @@ type rehearsal struct {
 	// done is set if the last rehearsal has run on the call's server.
 	done   bool
 	anchor []byte
-	// lists is set if the call has enumerated keys within its scope.
+	// lists is set if the call has enumerated keys within its scope, and keys holds those that it has named.
 	lists bool
+	keys  [][]byte
 	// stray, if not nil, handles a call that has left its scope. It returns the client's error, if there will be no rule.
 	stray func() error
 	// failure, if not nil, is the reply to the call.
@@ -116,7 +118,7 @@ func (sa *scriptSampler) needsRehearsal(r *affinity.Request, schedule *sampleSch
 	}
 	known := sa.suspects[scriptID(r)]
 	switch {
-	case isSample, len(r.Keys) == 0:
+	case isSample, len(r.Keys) == 0, sa.needsACL(r, schedule) && !schedule.raises:
 		return true
 	case known == nil:
 		return false
@@ -167,7 +169,7 @@ func (sa *scriptSampler) rehearse(s *session, b *backend, cmd *command.Command, 
 	if text == nil || len(l.current)+len(s.txn.frames())+len(text)+probeMargin > s.probeLimit() {
 		return ready, false
 	}
-	if !current {
+	if schedule.copies, schedule.raises = !scripts.MayCopyAway(text), !bytes.Contains(text, []byte("pcall")); !current {
 		if own = (&rehearsal{placement: l.table.Placement, anchor: r.Anchor}); s.rehearsals == nil {
 			s.rehearsals = map[uint64]*rehearsal{}
 		}
@@ -189,6 +191,7 @@ func (sa *scriptSampler) sendRehearsal(s *session, b *backend, r *affinity.Reque
 	}
 	run, finish, routes := sa.newRun(r), sa.finisher(s, r), !l.table.OneGroup || l.checksScripts()
 	resume, sent := s.awaitStep("rehearsal"), l.now
+	confined := sa.needsACL(r, schedule)
 	own.count++
 	b.request(probe.Request(r.Args, []byte(run.RulePrefix())), func(reply []byte) {
 		defer resume()
@@ -200,7 +203,13 @@ func (sa *scriptSampler) sendRehearsal(s *session, b *backend, r *affinity.Reque
 			}
 			return
 		}
-		if run.AccessAll(l.r.commands.Catalog(), report.Commands); run.Lists() {
+		if confined && slices.ContainsFunc(report.Commands, schedule.changesDatabase) {
+			own.failure = []byte(otherDatabaseText)
+			return
+		}
+		run.Included = [][]byte{}
+		run.AccessAll(l.r.commands.Catalog(), report.Commands)
+		if own.keys = run.Included; run.Lists() {
 			own.lists, sa.suspectOf(id).lists = true, true
 		}
 		if anchor := run.Anchor(); routes && anchor != nil && !bytes.Equal(anchor, own.anchor) { // it may have read from the wrong server

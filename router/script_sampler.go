@@ -67,8 +67,10 @@ type sampleSchedule struct {
 	confined, escapes, leaves bool
 	// compiled is the server's reply to Probe.CompileRequest.
 	compiled scripts.Compiled
-	// slow is set after a slow rehearsal.
-	slow bool
+	// slow is set after a slow rehearsal, and copies after one of a script whose COPY stays in its database.
+	slow, copies bool
+	// raises is set after a rehearsal of a script that has no pcall, and so cannot hide an ACL denial.
+	raises bool
 }
 
 // start returns the rewrite that samples a script call, or nil if it is sent unchanged. If ready is false, the session is paused.

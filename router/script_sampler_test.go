@@ -15,10 +15,14 @@ import (
 	"codis/router/resp/resptest"
 )
 
-func TestSampledScriptRepliesLikeRedis(t *testing.T) {
+func TestSampledScriptRepliesLikeRedis(t *testing.T) { testWrappedScripts(t, 1) }
+
+func TestCheckedScriptRepliesLikeRedis(t *testing.T) { testWrappedScripts(t, 2) }
+
+func testWrappedScripts(t *testing.T, groups int) {
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
-	r, _ := newCluster(t, 1, Config{})
+	r, _ := newCluster(t, groups, Config{})
 	routed, plain := dialWire(t, r), dialAddr(t, resptest.StartRedis(t).Addr)
 	same := func(args ...string) {
 		t.Helper()

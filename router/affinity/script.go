@@ -66,6 +66,8 @@ type ScriptRun struct {
 	strayed, lists bool
 	// ruled holds an undeclared key that is in a declared slot only because of a rule.
 	ruled []Key
+	// Included lists the names that the script has used within its scope, if it is not nil.
+	Included [][]byte
 }
 
 // NewScriptRun starts tracking an EVAL, EVALSHA or FCALL. It does not retain the arguments.
@@ -109,7 +111,12 @@ func (s *ScriptRun) Access(r *Request) (strays bool) {
 		}
 		if !s.includes(key) {
 			s.use.Keys, strays = append(s.use.Keys, key), true
-		} else if s.ruled == nil && !slices.ContainsFunc(s.use.Keys, key.sameTag) {
+			continue
+		}
+		if s.Included != nil && key.DB == own && !key.Prefix && key.Name != nil {
+			s.Included = append(s.Included, key.Name)
+		}
+		if s.ruled == nil && !slices.ContainsFunc(s.use.Keys, key.sameTag) {
 			s.ruled = []Key{key}
 		}
 	}

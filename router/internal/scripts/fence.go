@@ -22,6 +22,7 @@ var (
 	escape = regexp.MustCompile(`\b(_G|load|loadstring|[gs]etfenv)\b`)
 	// otherDatabase matches the names of the commands that reach another database.
 	otherDatabase = regexp.MustCompile(`(?i)["'](select|move|copy|swapdb|flushall)["']`)
+	copyOption    = regexp.MustCompile(`(?i)["']db["']`)
 	// specialCommands use more than their key specs say.
 	specialCommands = []string{"select", "keys", "scan", "randomkey", "dbsize", "flushdb", "flushall", "swapdb", "move", "copy", "sort", "sort_ro"}
 )
@@ -31,6 +32,9 @@ func Escapes(script []byte) bool { return escape.Match(script) }
 
 // LeavesDatabase reports whether a script names a command that reaches another database.
 func LeavesDatabase(script []byte) bool { return otherDatabase.Match(script) }
+
+// MayCopyAway reports whether a script names the option by which COPY reaches another database.
+func MayCopyAway(script []byte) bool { return copyOption.Match(script) }
 
 // NewFence returns a probe that stops a script before its first command that uses a key outside a scope (COMMANDS N8). Its report has
 // only that command.

@@ -94,6 +94,9 @@ local function checkCommand(name, ...)
 	if stray then stop() end
 	if type(name) ~= 'string' then return end
 	local args, lower = {...}, string.lower(name)
+	for i = 1, select('#', ...) do
+		if type(args[i]) ~= 'string' and type(args[i]) ~= 'number' then return end
+	end
 	local function find(text)
 		local _, at = string.find(layouts, ' ' .. text .. '=', 1, true)
 		return at and string.match(layouts, '^[^ ]*', at + 1)

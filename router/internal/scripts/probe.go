@@ -227,7 +227,7 @@ func (p *Probe) Unwrap(reply, null []byte) ([]byte, *Report) {
 	if count == 2 { // a nil result truncates the Lua array
 		result = null
 	}
-	return result, parseReport(commands)
+	return result, parseReport(bytes.Clone(commands))
 }
 
 // unwrapError removes the report from an error, and restores the script's digest and line number.

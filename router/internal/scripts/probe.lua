@@ -27,7 +27,7 @@ end
 
 local selected = false
 local function addKey(key)
-	if entries > maxEntries then return end
+	if entries > maxEntries or type(key) ~= 'string' and type(key) ~= 'number' then return end
 	key = shorten(key)
 	local id = match(key, '^[^{]*{([^}]+)}') or key
 	if prefix ~= '' and not selected and not declared[key] and find(id, prefix, 1, true) == 1 then id = '}' end
@@ -49,6 +49,9 @@ local function addCommand(name, ...)
 	end
 	if layout[1] == 0 then return end
 	local args = {...}
+	for i = 1, select('#', ...) do
+		if type(args[i]) ~= 'string' and type(args[i]) ~= 'number' then return end
+	end
 	if layout[1] then
 		local last = layout[2] < 0 and #args + 1 + layout[2] or math.min(layout[2], #args)
 		for i = layout[1], last, layout[3] do
@@ -75,7 +78,7 @@ local function watch(call)
 -- END multi-key
 		if key ~= lastKey then
 			lastKey = key
-			if key ~= nil and not seen[key] then addKey(key) end
+			if key and not seen[key] then addKey(key) end
 		end
 		return call(...)
 	end
