@@ -194,7 +194,7 @@ func (r Rule) scope() string {
 func (r Rule) effect() string {
 	switch r.Kind {
 	case RuleObject:
-		return "by the ID before " + r.Separator
+		return fmt.Sprintf("per object (separator %s)", r.Separator)
 	case RuleSplit:
 		return "to split transactions"
 	}

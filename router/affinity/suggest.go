@@ -35,8 +35,8 @@ type Suggestion struct {
 	replaces []string
 	// split is set if transactions on these keys are split across groups although they may need atomicity.
 	split bool
-	// splittable is set if all of the traffic is transactions.
-	splittable bool
+	// splittable holds the keys of the transactions that fail.
+	splittable []topology.KeyPrefix
 }
 
 // Unnoticed reports whether the traffic would silently misbehave if its keys were in several groups.
@@ -90,7 +90,10 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 			remarks = append(remarks, objectSuggestion(a, taken))
 		default:
 			split := a.Kind == topology.AffinityTransaction && state.Setting("transactions") == "split"
-			s := Suggestion{keys: a.Keys, Scripts: a.Scripts, needed: true, split: split, splittable: a.Kind == topology.AffinityTransaction && !split}
+			s := Suggestion{keys: a.Keys, Scripts: a.Scripts, needed: true, split: split}
+			if a.Kind == topology.AffinityTransaction && !split {
+				s.splittable = a.Keys
+			}
 			if !spansDatabases(a.Keys) || !slices.ContainsFunc(a.Keys, inDatabaseRule) {
 				needs = absorb(needs, s, minimal)
 			} else {
@@ -101,7 +104,7 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 	}
 	for _, rule := range state.Rules {
 		if rule.Kind == topology.RulePin {
-			byPrefix = append(byPrefix, Suggestion{keys: prefixesOf(rule), replaces: []string{rule.Name}, splittable: true})
+			byPrefix = append(byPrefix, Suggestion{keys: prefixesOf(rule), replaces: []string{rule.Name}})
 		}
 	}
 	wholeDatabase := func(s Suggestion) bool {
@@ -148,8 +151,8 @@ func (s *Suggestion) explain(state *topology.State, record Record, taken map[str
 			break
 		}
 	}
-	if s.splittable && state.Format >= topology.RuleKindsFormat {
-		s.Split = splitCommand(s.keys, taken)
+	if s.splittable != nil && state.Format >= topology.RuleKindsFormat {
+		s.Split = splitCommand(oneScope(s.splittable), taken)
 	}
 }
 
@@ -290,7 +293,7 @@ func absorb(list []Suggestion, s Suggestion, normalize func([]topology.KeyPrefix
 		}
 		o := list[at]
 		s.keys, s.Scripts, s.replaces = append(s.keys, o.keys...), joinScripts(s.Scripts, o.Scripts), append(s.replaces, o.replaces...)
-		s.split, s.splittable = s.split || o.split, s.splittable && o.splittable
+		s.split, s.splittable = s.split || o.split, slices.Concat(s.splittable, o.splittable)
 		list = slices.Delete(list, at, at+1)
 	}
 }
