@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/migrate/fence"
 	"codis/migrate/internal/catchup"
 	"codis/migrate/mover"
 	"codis/raftstore/topology"
@@ -133,11 +134,26 @@ func (b *batch) copyRemaining(ctx context.Context, held uint64, until time.Time)
 	if err := b.mover.Finish(ctx, until); err != nil {
 		return err
 	}
+	if err := b.markTarget(ctx); err != nil {
+		return err
+	}
 	b.last = time.Since(began) - b.barrier
 	if eventsEnabled(b.c.store.State()) && time.Now().Before(until) {
 		b.mover.Announce(ctx, b.epoch)
 	}
 	return nil
+}
+
+// markTarget writes a rule job's marker before the switch, which then takes its time. A later transaction can use keys that had different
+// owners, so a rewind to an earlier time must exclude all of it.
+func (b *batch) markTarget(ctx context.Context) error {
+	if b.claims == nil || !b.c.store.State().Journaled(b.to) {
+		return nil
+	}
+	defer b.claims.lock()()
+	b.marked = time.Now().UnixMilli()
+	_, err := b.claims.target.One(ctx, fence.Marker(fence.EventCutover, b.marked)...)
+	return err
 }
 
 // commit switches the slots to the target.
@@ -149,6 +165,6 @@ func (b *batch) commit(ctx context.Context) error {
 	if b.c.store.State().Format >= 6 {
 		cutover.Target = b.mover.Replicated()
 	}
-	_, err := b.c.propose(ctx, cutover)
+	_, err := b.c.proposeAt(ctx, cmp.Or(b.marked, time.Now().UnixMilli()), cutover)
 	return stale(err)
 }

@@ -110,7 +110,11 @@ func (c *Controller) Run(ctx context.Context) {
 
 // propose submits a state change and returns its epoch. A rejected command is returned as an error.
 func (c *Controller) propose(ctx context.Context, body topology.Body) (uint64, error) {
-	outcome, err := c.store.Propose(ctx, topology.Command{Who: "mover of " + c.cfg.Name, Body: body, At: time.Now().UnixMilli()})
+	return c.proposeAt(ctx, time.Now().UnixMilli(), body)
+}
+
+func (c *Controller) proposeAt(ctx context.Context, at int64, body topology.Body) (uint64, error) {
+	outcome, err := c.store.Propose(ctx, topology.Command{Who: "mover of " + c.cfg.Name, Body: body, At: at})
 	if err == nil {
 		err = outcome.Err()
 	}

@@ -32,6 +32,8 @@ type batch struct {
 	lastFailure string
 	// barrier and last are the times that the latest cutover spent waiting for all nodes and copying the last keys.
 	barrier, last time.Duration
+	// marked is the time of the marker that the latest cutover of a rule job has written to the target, in Unix milliseconds.
+	marked int64
 }
 
 // move migrates one batch of slots. If anything fails before the switch, the slots stay on the source and their copies are deleted.
@@ -138,9 +140,9 @@ func (b *batch) execute(ctx context.Context, s *topology.State, unfollowed bool)
 		if now, _ := b.c.store.State().Jobs[b.job].Batch(b.epoch); now.Unconfirmed != nil {
 			return tasks.ErrStale // a takeover may undo the switch, and then needs the claims; the cleanUp task finishes the batch
 		}
-		c.mu.Lock()
+		unlock := c.lock()
 		err := b.dropReserved(ctx, c.target, b.task)
-		if c.mu.Unlock(); err != nil {
+		if unlock(); err != nil {
 			return err
 		}
 	}

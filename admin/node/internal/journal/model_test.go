@@ -32,8 +32,9 @@ type event struct {
 	sent, acked time.Time
 }
 
+// tag returns the start of a family's keys. A cart has no hash tag, so it depends on automatic rules.
 func tag(family int) string {
-	return fmt.Sprintf("{%s:%d}", []string{"order", "cart"}[family%4/2], family)
+	return fmt.Sprintf([]string{"{order:%d}", "cart:%d:"}[family%4/2], family)
 }
 
 // affects reports whether the event changes a family. A flush with the database -1 is FLUSHALL.
