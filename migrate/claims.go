@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"sync"
@@ -36,7 +37,8 @@ type claims struct {
 	stop     context.CancelFunc
 	releaser sync.WaitGroup
 
-	mu     sync.Mutex
+	// turn is held during requests to the target, and guards the fields below.
+	turn   chan struct{}
 	target *pipeline.Conn
 	latest map[int][][]byte // the key names passed to the last Claim call, by database
 	// source is a connection to the source if the job resolves name conflicts, and nil otherwise (SAFETY C6).
@@ -53,7 +55,7 @@ func (t task) claimsKey() string { return fence.ClaimsKey(t.job, t.from) }
 // openClaims deletes the copies of earlier attempts, which a failover may have restored, and starts watching the target.
 func (b *batch) openClaims(ctx context.Context, s *topology.State, name string) (_ *claims, err error) {
 	c := &claims{state: s, groups: [2]int{b.from, b.to}, set: b.claimsKey(), mark: string(fence.AppendFenceKey(nil, b.epoch)),
-		match: matchOf(s, b.task), touched: map[int][][]byte{}, latest: map[int][][]byte{}}
+		match: matchOf(s, b.task), touched: map[int][][]byte{}, latest: map[int][][]byte{}, turn: make(chan struct{}, 1)}
 	if c.target, err = b.connectAsOwner(ctx, s, b.to, name); err != nil {
 		return nil, err
 	}
@@ -85,12 +87,17 @@ func (b *batch) openClaims(ctx context.Context, s *topology.State, name string) 
 	}
 	c.releaser.Go(func() {
 		for catchup.Sleep(ctx, releaseEvery) == nil {
-			c.mu.Lock()
+			unlock := c.lock()
 			_ = c.release(ctx) // on error, the next Claim call retries and reports it
-			c.mu.Unlock()
+			unlock()
 		}
 	})
 	return c, nil
+}
+
+func (c *claims) lock() (unlock func()) {
+	c.turn <- struct{}{}
+	return func() { <-c.turn }
 }
 
 // written records client writes on the target. It recognizes the mover's transactions by the marker that starts them.
@@ -111,12 +118,17 @@ func (c *claims) written(w stream.Write) {
 // release drops the claims on names that clients have written.
 func (c *claims) release(ctx context.Context) error {
 	c.touchedMu.Lock()
-	defer c.touchedMu.Unlock()
-	for db, names := range c.touched {
+	touched := maps.Clone(c.touched)
+	c.touchedMu.Unlock()
+	for db, names := range touched {
 		if _, _, err := partition(ctx, c.target, db, names, "SREM", c.set); err != nil {
 			return err
 		}
-		delete(c.touched, db)
+		c.touchedMu.Lock()
+		if c.touched[db] = c.touched[db][len(names):]; len(c.touched[db]) == 0 {
+			delete(c.touched, db)
+		}
+		c.touchedMu.Unlock()
 	}
 	return nil
 }
@@ -135,8 +147,7 @@ func (c *claims) sync(ctx context.Context) error {
 
 // Claim implements mover.Config.Claim.
 func (c *claims) Claim(ctx context.Context, db int, writes, deletions [][]byte) (copies [][]byte, err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	defer c.lock()()
 	ctx, cancel := withGrace(ctx)
 	defer cancel()
 	if err := c.sync(ctx); err != nil {
@@ -210,8 +221,7 @@ func (c *claims) settle(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), grace)
 	defer cancel()
 	defer context.AfterFunc(ctx, c.stop)() // on timeout, stop the releaser goroutine, which may hold the lock
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	defer c.lock()()
 	_ = c.sync(ctx) // fails after FLUSHALL, or if the target is down
 	for db := range c.latest {
 		_ = c.reclaim(ctx, db)
@@ -220,8 +230,7 @@ func (c *claims) settle(ctx context.Context) {
 
 // Flushed implements mover.Config.Flushed.
 func (c *claims) Flushed(ctx context.Context, db int) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	defer c.lock()()
 	ctx, cancel := withGrace(ctx)
 	defer cancel()
 	return c.reclaim(ctx, db)

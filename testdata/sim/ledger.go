@@ -16,6 +16,8 @@ import (
 const (
 	// tags is the number of hash tags that clients use. Few slots get many writes, which exposes a second master.
 	tags = 12
+	// objectPrefix starts the keys without a hash tag, for which the operator adds and deletes a rule.
+	objectPrefix = "o:"
 	// fenceTime is how long a replaced site may serve once it can reach a server that its successor has promoted.
 	fenceTime = 15 * time.Second
 )
@@ -38,6 +40,13 @@ type ledger struct {
 	writes []*write
 	// owners has the write with the newest table of each slot.
 	owners map[int]write
+	// placement is that of the newest table.
+	placement *topology.Placement
+}
+
+// groupOf returns the group that has a write's key in the newest table.
+func (w *world) groupOf(v *write) int {
+	return w.state.Slots[w.ledger.placement.Slot(0, []byte(v.key))].Group
 }
 
 func keyOf(tag int, suffix any) string { return fmt.Sprintf("{%d}%v", tag, suffix) }
@@ -60,6 +69,9 @@ func (w *world) runClient(m *machine) {
 			continue
 		}
 		key := keyOf(rand.N(tags), fmt.Sprint(m.name, ":", n))
+		if w.Objects && n%2 == 0 {
+			key = fmt.Sprint(objectPrefix, rand.N(tags), ":", m.name, ":", n)
+		}
 		r, err := x.do("SET", key, "v")
 		w.do(func() {
 			if !w.seesSuccessor(x, r.state) {
@@ -69,7 +81,7 @@ func (w *world) runClient(m *machine) {
 			if err != nil {
 				return
 			}
-			w.record(write{key: key, node: m.name, runID: r.runID, slot: topology.SlotOf([]byte(key)), group: r.state.Slots[topology.SlotOf([]byte(key))].Group,
+			w.record(write{key: key, node: m.name, runID: r.runID, slot: r.slot, group: r.state.Slots[r.slot].Group,
 				cluster: r.state.ClusterID, epoch: r.state.Epoch,
 				sent: r.sent, acked: time.Now(), durable: r.state.Settings.Int("durability-replicas") > 0})
 			if time.Since(successorSince) > fenceTime {
@@ -173,9 +185,9 @@ func (w *world) promoted(g topology.Group, p topology.Promotion) {
 	})
 	for _, v := range w.ledger.writes {
 		holds := func(s *server) bool { has, _ := s.has(v); return has }
-		if (w.state.Slots[v.slot].Group == g.ID || holds(from)) && !holds(w.servers[p.To]) {
-			v.excused = v.excused || forced || !v.durable && (v.group == g.ID || w.state.Slots[v.slot].Group != g.ID) && !slices.ContainsFunc(healthy, holds)
-			if !v.excused && w.state.Slots[v.slot].Group == g.ID && slices.Contains(healthy, from) && holds(from) { // even if it returns later
+		if (w.groupOf(v) == g.ID || holds(from)) && !holds(w.servers[p.To]) {
+			v.excused = v.excused || forced || !v.durable && (v.group == g.ID || w.groupOf(v) != g.ID) && !slices.ContainsFunc(healthy, holds)
+			if !v.excused && w.groupOf(v) == g.ID && slices.Contains(healthy, from) && holds(from) { // even if it returns later
 				w.violate("lost writes", "group %d has replaced a healthy master with a server that lacks %s", g.ID, v.key)
 			}
 		}
@@ -190,10 +202,12 @@ func portOf(s *server) int {
 
 // tookOver excuses the writes that have not reached the new primary site.
 func (w *world) tookOver(s *topology.State) {
+	placement := s.Placement()
 	for _, v := range w.ledger.writes {
-		copies := s.Groups[s.Slots[v.slot].Group].At(s.Sites.Primary)
+		g := s.Groups[s.Slots[placement.Slot(0, []byte(v.key))].Group]
+		copies := g.At(s.Sites.Primary)
 		v.durable = false
-		if g := s.Groups[s.Slots[v.slot].Group]; v.epoch > s.Epoch%topology.RecoveryGap && v.runID != recorded(g, g.Master).RunID {
+		if v.epoch > s.Epoch%topology.RecoveryGap && v.runID != recorded(g, g.Master).RunID {
 			v.excused = true // sites.md: the lag includes that of the site's table, which does not know this master
 		}
 		v.excused = v.excused || !slices.ContainsFunc(copies, func(c topology.Server) bool { has, _ := w.servers[c.Addr].has(v); return has })
@@ -205,10 +219,13 @@ func (w *world) observe(s *topology.State) {
 	was := w.state
 	if recovered := peer.RecoveredFrom(s.ClusterID, was.ClusterID); recovered {
 		w.tookOver(s)
-	} else if was.ClusterID != "" && s.ClusterID != was.ClusterID || s.Epoch <= was.Epoch {
+	} else if was.ClusterID != "" && s.ClusterID != was.ClusterID {
+		w.noteRival(s)
+		return
+	} else if s.Epoch <= was.Epoch {
 		return
 	}
-	w.state = s
+	w.state, w.ledger.placement = s, s.Placement()
 	for _, change := range s.History {
 		if change.Epoch > was.Epoch {
 			w.log("#", fmt.Sprint(change.Epoch, " ", change.What))
@@ -253,6 +270,22 @@ func (w *world) noteKeptCopy(entry string) {
 	}
 }
 
+// noteRival excuses the writes that a replaced cluster has saved in a kept copy, if the operator has forced a promotion there too
+// (exceptions.md).
+func (w *world) noteRival(s *topology.State) {
+	forced := slices.ContainsFunc(s.History, func(c topology.Change) bool { return strings.Contains(c.What, "by force") })
+	for _, change := range s.History {
+		if !forced || !strings.Contains(change.What, " kept in copy ") {
+			continue
+		}
+		for _, v := range w.ledger.writes {
+			if server := w.processes[v.runID]; v.acked.UnixMilli() <= change.At {
+				v.excused = v.excused || strings.Contains(change.What, " of "+server.m.addr(portOf(server))+" ")
+			}
+		}
+	}
+}
+
 // checkWrites reads every acknowledged write that is not excused.
 func (w *world) checkWrites() {
 	var writes []write
@@ -268,7 +301,7 @@ func (w *world) checkWrites() {
 	})
 	lost := slices.DeleteFunc(writes, func(v write) bool {
 		return locked(w, func() bool {
-			has, _ := w.servers[w.state.Groups[w.state.Slots[v.slot].Group].Master].has(&v)
+			has, _ := w.servers[w.state.Groups[w.groupOf(&v)].Master].has(&v)
 			return has
 		})
 	})

@@ -41,6 +41,13 @@ var operations = map[string]func(a action){
 		}
 		a.run("CODIS.MIGRATE %d %d %d", first, first+255, a.current().Slots[first].Group%len(a.current().Groups)+1)
 	},
+	"rule": func(a action) {
+		if _, exists := a.current().Rule("objects"); exists {
+			a.run("CODIS.COLOCATE DEL objects")
+		} else {
+			a.run("CODIS.COLOCATE ADD objects SEPARATOR : PREFIX %s", objectPrefix)
+		}
+	},
 	"cancel": func(a action) {
 		for id, job := range a.current().Jobs {
 			if !job.State.Finished() {

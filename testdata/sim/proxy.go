@@ -105,6 +105,7 @@ type served struct {
 	reply resp.Reply
 	// state is the table that routed the request, runID the server's, and sent when the request left.
 	state *topology.State
+	slot  int
 	runID string
 	sent  time.Time
 }
@@ -115,27 +116,27 @@ var errNotSent = errors.New("the slot is paused, the master is unrecorded, or th
 func (x *proxy) do(args ...string) (r served, err error) {
 	x.turn <- struct{}{}
 	defer func() { <-x.turn }()
-	slot := topology.SlotOf([]byte(args[1]))
 	for began := time.Now(); ; time.Sleep(20 * time.Millisecond) {
-		if r, err = x.try(slot, args); !errors.Is(err, errNotSent) || time.Since(began) > r.state.Settings.Duration("hold-deadline") {
+		if r, err = x.try(args); !errors.Is(err, errNotSent) || time.Since(began) > r.state.Settings.Duration("hold-deadline") {
 			return r, err
 		}
 	}
 }
 
-func (x *proxy) try(slot int, args []string) (r served, err error) {
+func (x *proxy) try(args []string) (r served, err error) {
 	x.process.Running()
 	routable := false
 	x.update(func() {
-		if r.state = x.state; x.UsersConfirmed() && x.state.HeldBy(slot) == 0 && x.state.Slots[slot].Group != 0 {
-			x.inFlight, routable = slot, true
+		r.state, r.slot = x.state, x.state.Placement().Slot(0, []byte(args[1]))
+		if x.UsersConfirmed() && x.state.HeldBy(r.slot) == 0 && x.state.Slots[r.slot].Group != 0 {
+			x.inFlight, routable = r.slot, true
 		}
 	})
 	if !routable {
 		return r, errNotSent
 	}
 	defer x.update(func() { x.inFlight = -1 })
-	s, g, expiry := r.state, r.state.Groups[r.state.Slots[slot].Group], x.cfg.LeaseUntil()
+	s, g, expiry := r.state, r.state.Groups[r.state.Slots[r.slot].Group], x.cfg.LeaseUntil()
 	b, err := x.connect(redis.TargetFor(s, g.ID, g.Master), s.Settings)
 	if err != nil {
 		return r, err

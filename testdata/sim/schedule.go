@@ -29,6 +29,8 @@ type Layout struct {
 	// External replaces managed servers, and Names makes the machines advertise host names.
 	External bool `json:"external,omitempty"`
 	Names    bool `json:"names,omitempty"`
+	// Objects makes half of the writes use keys that a rule for objects can move.
+	Objects bool `json:"objects,omitempty"`
 }
 
 // Step is a fault or an operator's action. Times are in milliseconds.
@@ -103,7 +105,7 @@ func slotView(field func(topology.Slot) int) func(*topology.State) string {
 
 // causes lists the transitions that each step usually causes.
 var causes = map[string][]string{
-	"switchover": {"promotion", "promoted", "refused"}, "migrate": {"cutover", "switched"}, "scale": {"fleet", "cutover", "switched"},
+	"switchover": {"promotion", "promoted", "refused"}, "migrate": {"cutover", "switched"}, "rule": {"cutover"}, "scale": {"fleet", "cutover", "switched"},
 	"restart": {"fleet", "promotion", "promoted"}, "drain": {"fleet", "promotion"}, "rotate": {"rotation"}, "transfer": {"leader", "refused"}, "remove": {"membership", "fleet"},
 	"promote-site": {"sites", "membership", "leader", "promotion", "promoted"}, "take-over": {"sites", "leader", "promotion", "promoted"},
 	"kill-server": {"promotion", "promoted"}, "power-cut": {"promotion", "promoted", "leader"}, "cut": {"promotion", "promoted", "leader"},
@@ -113,6 +115,7 @@ var causes = map[string][]string{
 // participants lists the targets that an action depends on, where these are not all.
 var participants = map[string][]string{
 	"transfer": {"leader", "any"}, "remove": {"leader", "any"}, "migrate": {"leader", "master", "replica"}, "switchover": {"leader", "master", "replica"},
+	"rule": {"leader", "master", "replica"},
 }
 
 // Generate returns the schedule of a seed.
@@ -140,6 +143,9 @@ func Generate(seed uint64) Schedule {
 			l.Standby = 3
 		}
 		faults, actions = append(faults, "cut-sites", "cut-sites", "cut-sites"), append(actions, slices.Repeat([]string{"promote-site"}, 1+len(actions)/5)...)
+	}
+	if l.Objects = l.Groups > 1 && seed%4 == 0; l.Objects {
+		actions = append(actions, slices.Repeat([]string{"rule"}, len(actions))...)
 	}
 	g, s := generator{r, faults, actions, pick(r, rare...)}, Schedule{Seed: seed, Layout: l}
 	for range 3 + r.IntN(4) {

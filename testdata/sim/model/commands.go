@@ -47,7 +47,8 @@ func init() {
 		"shutdown": {0, whileLoading, func(s *Server, _ *client, _ []string) []byte { s.on.Exit(); return ok }},
 
 		"set": {2, write, (*Server).setKey}, "mset": {2, write, (*Server).mset}, "restore": {3, write, (*Server).restore},
-		"del": {1, write, remove("DEL")}, "unlink": {1, write, remove("UNLINK")}, "persist": {1, write, constant(integer(0))},
+		"rename": {2, write, (*Server).rename},
+		"del":    {1, write, remove("DEL")}, "unlink": {1, write, remove("UNLINK")}, "persist": {1, write, constant(integer(0))},
 		"mget": {1, 0, (*Server).mget}, "exists": {1, 0, (*Server).exists}, "scan": {1, 0, (*Server).scan}, "dbsize": {0, 0, (*Server).dbSize},
 		"get":      {1, 0, read(0, null, func(v string, _ []string) []byte { return bulk(v) })},
 		"getrange": {3, 0, read(0, bulk(""), getRange)},
@@ -55,6 +56,9 @@ func init() {
 		"type":     {1, 0, read(0, []byte("+none\r\n"), func(string, []string) []byte { return []byte("+string\r\n") })},
 		"pttl":     {1, 0, expiry}, "pexpiretime": {1, 0, expiry},
 		"memory": {2, 0, read(1, null, func(v string, args []string) []byte { return integer(keyOverhead + len(v) + len(args[1])) })},
+
+		"sadd": {2, write, changeSet("SADD", withMember)}, "srem": {2, write, changeSet("SREM", withoutMember)},
+		"sismember": {2, 0, (*Server).isMember}, "sscan": {2, 0, (*Server).scanSet},
 
 		"hpexpiretime": {}, "waitaof": {},
 	}
@@ -121,6 +125,17 @@ func (s *Server) restore(c *client, args []string) []byte {
 	}
 	s.set(k, &value)
 	s.wrote(c, "RESTORE", args...)
+	return ok
+}
+
+func (s *Server) rename(c *client, args []string) []byte {
+	value, exists := s.data[key{c.db, args[0]}]
+	if !exists {
+		return errorf("ERR no such key")
+	}
+	s.set(key{c.db, args[0]}, nil)
+	s.set(key{c.db, args[1]}, &value)
+	s.wrote(c, "RENAME", args...)
 	return ok
 }
 
