@@ -149,6 +149,11 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 	case who.forwarded:
 		return nil, operation.Refuse(CodeNoLeader, "try again", "node %s is no longer the leader", o.cfg.Store.Status().ID)
 	default:
+		if r, ok := request.(RuleAdd); ok && !r.rule().HasSlot() { // an earlier leader would take the new keywords for prefixes
+			if err := o.cfg.Store.State().Admit(topology.Command{Body: topology.RuleAdd{Rule: r.rule()}}); err != nil {
+				return nil, err
+			}
+		}
 		return o.forward(ctx, who, timeout+forwardGrace, args)
 	}
 	if who.user != nil && !who.forwarded && op.Role() == acl.RoleAdmin && o.cfg.Store.Status().LeaseLeft <= 0 {

@@ -18,7 +18,7 @@ func ofFormat(f topology.Format) func(*Config) {
 }
 
 // newest returns a command that needs the newest format.
-func newest() topology.Body { return topology.JournalPurge{} }
+func newest() topology.Body { return topology.SettingSet{Name: "transactions", Value: "batch"} }
 
 // refusalOf proposes, through n, a command that needs the newest format, and returns the text of the expected UPGRADE error.
 func refusalOf(t *testing.T, n *node) string {

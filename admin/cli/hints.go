@@ -79,14 +79,17 @@ func toCLISyntax(text string) string {
 var namedObjects = []string{"user", "rule", "script", "node", "zone", "site"}
 
 // ruleKeywords lists the keywords that are rewritten as flags only within CODIS.COLOCATE ADD, because they are common elsewhere.
-var ruleKeywords = []string{"DB", "PREFIX", "GROUP"}
+var ruleKeywords = []string{"DB", "PREFIX", "GROUP", "SEPARATOR"}
 
 // ruleFlags rewrites the tokens that follow CODIS.COLOCATE, and returns how many need no further translation.
 func ruleFlags(tokens []string) (n int) {
 	if len(tokens) < 2 || tokens[0] != "add" && tokens[0] != "del" {
 		return 0
 	}
-	for n = 2; n+1 < len(tokens) && slices.Contains(ruleKeywords, tokens[n]); n += 2 {
+	if n = 2; n < len(tokens) && tokens[n] == "SPLIT" {
+		tokens[n], n = "--split", n+1
+	}
+	for ; n+1 < len(tokens) && slices.Contains(ruleKeywords, tokens[n]); n += 2 {
 		if _, value, after := usertext.Unquote(tokens[n+1]); tokens[n+1] != value+after {
 			tokens[n+1] = usertext.Shell(value) + after
 		}

@@ -48,7 +48,7 @@ func (s Suggestion) addPrefixes(others []Suggestion, taken map[string]bool) (com
 // objectSuggestion returns the rule for an entry with a Separator.
 func objectSuggestion(a topology.Affinity, taken map[string]bool) Suggestion {
 	s := Suggestion{keys: a.Keys, Scripts: a.Scripts, Reason: describe(a.Keys) + " with the same ID are used together across slots"}
-	s.Args = [][]string{append(addCommand(freeName(a.Keys[0].Prefix, taken), a.Keys), "SEPARATOR", a.Separator)}
+	s.Args = [][]string{addCommand(freeName(a.Keys[0].Prefix, taken), a.Keys, "SEPARATOR", a.Separator)}
 	s.Commands = QuoteCommands(s.Args)
 	return s
 }
@@ -59,12 +59,12 @@ func SplitCommand(s *topology.State, r topology.Rule) []string {
 }
 
 func splitCommand(keys []topology.KeyPrefix, taken map[string]bool) []string {
-	return append(addCommand(freeName("split-"+keys[0].Prefix, taken), keys), "SPLIT")
+	return addCommand(freeName("split-"+keys[0].Prefix, taken), keys, "SPLIT")
 }
 
 // addCommand returns the command that adds a rule for prefixes of one database, or of all.
-func addCommand(name string, keys []topology.KeyPrefix) []string {
-	add := []string{"CODIS.COLOCATE", "ADD", name}
+func addCommand(name string, keys []topology.KeyPrefix, kind ...string) []string {
+	add := append([]string{"CODIS.COLOCATE", "ADD", name}, kind...)
 	if keys[0].DB != anyDB {
 		add = append(add, "DB", fmt.Sprint(keys[0].DB))
 	}

@@ -1,4 +1,4 @@
-"""A demo cluster of three groups, and the operator's actions on it."""
+"""A cluster in use (testdata/lab/inuse), and the operator's actions on it."""
 
 import json
 import os
@@ -7,6 +7,9 @@ import signal
 import subprocess
 import time
 from pathlib import Path
+
+# The number of slots per migration.
+STEP = 120
 
 
 def wait_for(what, condition, seconds=90):
@@ -29,19 +32,15 @@ def fields(row):
 
 
 class Cluster:
-    def __init__(self, codis):
-        command = [codis, "demo", "--groups", "3", "--port", os.getenv("PORT", "13000")]
-        self.demo = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-        for line in self.demo.stdout:
-            if line.startswith("node n1"):
-                self.addr = line.split()[2]
-            if line.startswith("ready"):
-                return
-        raise AssertionError("the demo did not start")
+    def __init__(self, serve, codis, *flags):
+        self.process = subprocess.Popen([serve, "-codis", codis, *flags], stdout=subprocess.PIPE, text=True)
+        words = self.process.stdout.readline().split()
+        assert words[:1] == ["ready"], "the cluster did not start"
+        self.addr = words[3]
 
     def close(self):
-        self.demo.terminate()
-        self.demo.communicate()
+        self.process.terminate()
+        assert not (lost := self.process.communicate()[0]), lost
 
     def apply(self, command):
         """Runs a command, and waits for its job if it starts one."""
@@ -59,11 +58,17 @@ class Cluster:
     def groups(self):
         return {group["id"]: group for group in map(fields, call(self.addr, "CODIS.GROUPS"))}
 
+    def memory(self):
+        return [group["memory_bytes"] or 0 for group in json.loads(call(self.addr, "CODIS.JSON", "CODIS.GROUPS"))]
+
     def grow(self):
         """Spreads the slots over all groups, and then migrates every slot once more."""
         self.apply("CODIS.REBALANCE")
-        for start, end, _, group, *_ in call(self.addr, "CODIS.SLOTS"):
-            self.apply(f"CODIS.MIGRATE {start} {end} {group % 3 + 1}")
+        ranges = call(self.addr, "CODIS.SLOTS")
+        for offset in range(0, 1024, STEP):  # a whole group's data would fill the next one
+            for start, end, _, group, *_ in ranges:
+                if start + offset <= end:
+                    self.apply(f"CODIS.MIGRATE {start + offset} {min(end, start + offset + STEP - 1)} {group % 3 + 1}")
         assert all(group["slots"] for group in self.groups().values())
 
     def await_replicas(self):

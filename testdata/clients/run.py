@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""run.py [NAME ...]: tests client libraries with their default options, each on its own cluster.
+"""run.py [NAME ...]: tests client libraries with their default options, each on its own cluster in use.
 
 Each starts on three groups, and runs through migrations, switchovers and a failover without any command for its keys.
 NAME/growing starts on one group instead.
@@ -14,7 +14,7 @@ from contextlib import closing
 from pathlib import Path
 
 from application import Application
-from cluster import Cluster, call
+from cluster import Cluster, wait_for
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -63,16 +63,19 @@ def prepare(runtime, program):
     return [binary]
 
 
+def describe(rule):
+    if rule["kind"] == "exact":
+        return "exact keys"
+    return " ".join(prefix + ("ID" if rule["kind"] == "object" else "") for prefix in rule["prefixes"])
+
+
 def check_rules(cluster):
-    """Checks that the rules are complete and leave other keys sharded, and describes them."""
+    """Checks that the rules are complete and leave the cluster sharded, and describes them."""
     assert not (more := cluster.suggestions()), f"the automatic rules were not enough: {more}"
     rules = cluster.rules()
-    db = 0 if all(rule["prefixes"] for rule in rules) else 1
-    groups = {
-        group for _, group, _ in call(cluster.addr, "CODIS.COLOCATE", "LOOKUP", db, *(f"other:{i}" for i in range(50)))
-    }
-    assert len(groups) == 3, f"other keys of database {db} are only in groups {groups}"
-    return " | ".join(" ".join(rule["prefixes"]) or f"database {rule['db']}" for rule in rules)
+    assert all(rule["prefixes"] for rule in rules), f"a rule has a whole database: {rules}"
+    wait_for("balanced memory", lambda: max(memory := cluster.memory()) <= 1.25 * sum(memory) / len(memory), 10)
+    return " | ".join(sorted(set(map(describe, rules))))
 
 
 def test_application(cluster, command, workers):
@@ -119,13 +122,16 @@ def main():
     if unknown := set(sys.argv[1:]) - set(tests):
         return f"unknown test {', '.join(unknown)}; choose from {', '.join(tests)}"
     os.environ["PYTHONUNBUFFERED"] = "1"
+    serve = prepare("go", "../lab/inuse/serve")[0]
     failed = []
     for name in sys.argv[1:] or tests:
         test, runtime, program, *options = tests[name]
         print(name)
         try:
             command = prepare(runtime, program)
-            with closing(Cluster(os.getenv("CODIS", ROOT / "bin/codis"))) as cluster:
+            # A growing cluster starts with all its data on one group. A failover may lose writes of the background load.
+            flags = ["-maxmemory", str(96 << 20), "-fill", "16"] if test is test_growing else ["-check=false"]
+            with closing(Cluster(serve, os.getenv("CODIS", ROOT / "bin/codis"), *flags)) as cluster:
                 os.environ["ADDR"] = cluster.addr
                 print("    ok:", test(cluster, command, *options))
         except (AssertionError, subprocess.CalledProcessError) as error:

@@ -36,7 +36,7 @@ func TestPageImports(t *testing.T) {
 	p.allowFailedRequests(false)
 	p.fill("f-text", text)
 	p.click("Preview")
-	p.see("would import 2 groups with 2 servers, 1024 slots, 1 settings")
+	p.see("would import 2 groups with 2 servers, 1024 slots, 3 settings")
 	if got := nodetest.Do(t, c.Addr(0), "CODIS.GROUPS"); len(got.Array) != 0 {
 		t.Errorf("the preview has created groups: %s", nodetest.Flat(got))
 	}

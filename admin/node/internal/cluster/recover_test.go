@@ -77,7 +77,7 @@ func TestExportAndImport(t *testing.T) {
 	nodetest.Do(t, master.Addr, "SET", fence.GroupKey, "1000000")
 
 	c := nodetest.NewCluster(t, 1)
-	nodetest.WantExit(t, 0, "would import 2 groups with 3 servers, 1024 slots, 1 settings", "import", file, "--dry-run", "--addr", c.Addr(0))
+	nodetest.WantExit(t, 0, "would import 2 groups with 3 servers, 1024 slots, 3 settings", "import", file, "--dry-run", "--addr", c.Addr(0))
 	if code, output := nodetest.RunBinary(t, "import", file, "--addr", c.Addr(0)); code != 0 || !strings.Contains(output, "belonged to another cluster") ||
 		strings.Contains(output, "warning") {
 		t.Fatalf("exit code %d, %s", code, output)

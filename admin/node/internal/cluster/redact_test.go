@@ -41,8 +41,9 @@ func TestKeyNamesReachOnlyTheirReaders(t *testing.T) {
 	}
 	nodetest.WaitFor(t, "the suggestion to reach both nodes", func() error {
 		for _, addr := range c.Addrs() {
-			nodetest.Do(t, addr, "EVAL", "return redis.call('get', 'salary:a')", "1", "shop:1")
-			_, _ = nodetest.Try(t, addr, "MSETNX", "shop:1", "v", "salary:1", "v", "it's salary:1", "v") // CROSSSLOT
+			// Both fail with CROSSSLOT.
+			_, _ = nodetest.Try(t, addr, "EVAL", "return redis.call('get', 'salary:a')", "1", "shop:1")
+			_, _ = nodetest.Try(t, addr, "MSETNX", "shop:1", "v", "salary:1", "v", "it's salary:1", "v")
 			if info := nodetest.Do(t, addr, "INFO").Text(); !nodetest.ContainsAll(info, []string{"PREFIX salary:", "it's salary:"}) {
 				return errors.New(info)
 			}

@@ -200,7 +200,7 @@ func TestQuarantinedWritesAreReported(t *testing.T) {
 		server.Do(t, "SET", "n:1", server.Addr)
 	}
 	visible := a.do("GET n:1")
-	a.want("EVAL return(redis.call('get',KEYS[1])) 2 n:1 n:2", visible)
+	a.want("EVAL return(redis.call('keys','n:*')) 1 n:1; GET n:1", visible)
 	nodetest.AwaitWarning(t, a.addr, "name-conflict")
 	a.await("the job", func(s *topology.State) bool { _, running := s.RuleJob(); return !running })
 	a.want("CODIS.FSCK REPAIR; CODIS.INFO", "quarantined those writes")
@@ -234,7 +234,7 @@ func TestSlowAutomaticJob(t *testing.T) {
 	a.fill("q:", 200, "v")
 	a.want("CODIS.CONFIG SET migrate-keys-per-second 1 hold-deadline 100ms")
 	first := make(chan string)
-	go func() { first <- a.do(stray + "q:a q:far") }()
+	go func() { first <- a.do("EVAL return(#redis.call('keys','q:*')) 1 q:a") }()
 	a.await("the job", func(s *topology.State) bool { _, running := s.AutomaticJob(); return running })
 	a.want("MULTI; INCR one; INCR other; EXEC; MSETNX a 1 b 1 c 1", "1") // these need no rule that overlaps
 	time.Sleep(300 * time.Millisecond)
@@ -245,13 +245,13 @@ func TestSlowAutomaticJob(t *testing.T) {
 	// The jobs now last about a second, and the operator's commands wait for them.
 	a.want("CODIS.CONFIG SET migrate-keys-per-second 100")
 	nodetest.WaitDone(t, a.addr, a.job("CODIS.MIGRATE 0 0 2"))
-	if reply := <-first; reply != "1" {
+	if reply := <-first; reply != "200" {
 		t.Errorf("a request that has waited for longer than hold-deadline got %q", reply)
 	}
 	nodetest.Binary(t)
 	a.fill("r:", 400, "v")
 	rules := len(a.state().Rules)
-	go func() { first <- a.do(stray + "r:1 r:2") }()
+	go func() { first <- a.do("EVAL return(#redis.call('keys','r:*')) 1 r:1") }()
 	defer func() { <-first }()
 	a.await("the job", func(s *topology.State) bool { return len(s.Rules) > rules })
 	nodetest.WantExit(t, 0, "", "backup", t.TempDir()+"/backup", "--addr", a.addr)
@@ -345,8 +345,8 @@ func TestGrowthAppliesRecordedRules(t *testing.T) {
 		}
 		return lines
 	}
-	a.want("AUTH app pw" + repeated("MSETNX t:42:x:%d 1 t:42:x:%d 2") + "; MSETNX t:42:a 1 t:42:b 1")
-	for _, name := range []string{"ann", "bob", "eve", "joe"} { // one user's prefixes would become u:
+	a.want("AUTH app pw" + repeated("MSETNX t:42:x:%d 1 t:42:x:%d 2") + "; MSETNX t:42:a 1 t:42:b 1") // one object is no evidence
+	for _, name := range []string{"ann", "bob", "eve", "joe"} {                                       // one user's prefixes would become u:
 		a.want(fmt.Sprintf("ACL SETUSER %[1]s on >pw ~u:%[1]s:* +@all; AUTH %[1]s pw", name)+repeated("MSETNX u:"+name+":%d 1 u:"+name+":%d 2"), "1")
 	}
 	a.want("MULTI; MSET cache:1 a cache:2 b; EXPIRE cache:1 100; EXPIRE cache:2 100; EXEC; EVAL return(redis.call('incr',KEYS[1]..':n')) 1 dramatiq", "1")
@@ -358,7 +358,7 @@ func TestGrowthAppliesRecordedRules(t *testing.T) {
 	a.want("CODIS.CONFIG SET colocate-max-share 50; CODIS.REBALANCE DRYRUN", "an automatic rule keeps together keys dramatiq*")
 	a.wantRules("")
 	nodetest.WaitDone(t, a.addr, a.job("CODIS.REBALANCE"))
-	a.wantRules("big: dramatiq obj:ID: t:42:x: u:ann: u:bob: u:eve: u:joe:")
+	a.wantRules("big: dramatiq obj:ID: u:ann: u:bob: u:eve: u:joe:")
 	a.want("EVAL return(redis.call('incr',KEYS[1]..':n')) 1 dramatiq", "2")
 	a.want("RENAME t:42:a t:42:b", "OK")
 }

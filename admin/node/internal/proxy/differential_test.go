@@ -73,7 +73,7 @@ type features struct {
 // drawFeatures takes the layout and the hot-key cache from the seed's low bits, so that a few seeds cover their combinations.
 func drawFeatures(seed uint64, r *rand.Rand) features {
 	return features{migrating: seed&1 != 0, hotKeys: seed&2 != 0, oneGroup: seed&5 == 4, split: r.IntN(2) == 0, rule: r.IntN(2) == 0, events: r.IntN(3) > 0,
-		scriptKeys: []string{"warn", "warn", "allow", "deny"}[r.IntN(4)], restricted: r.IntN(4), automatic: seed%8 > 4 || seed%8 == 0}
+		scriptKeys: []string{"warn", "check", "allow", "deny"}[r.IntN(4)], restricted: r.IntN(4), automatic: seed%8 > 4 || seed%8 == 0}
 }
 
 func newDifferential(t *testing.T, seed uint64) *differential {
@@ -94,8 +94,9 @@ func newDifferential(t *testing.T, seed uint64) *differential {
 		nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "transactions", "split")
 	}
 	if d.rule {
-		job := nodetest.Do(t, c.Addr(0), "CODIS.COLOCATE", "ADD", "r", "PREFIX", "r:").Int
-		nodetest.Do(t, c.Addr(0), "CODIS.JOB", fmt.Sprint(job), "WAIT", "60")
+		for _, rule := range []string{"r PREFIX r:", "o SEPARATOR : PREFIX o:"} {
+			nodetest.WaitDone(t, c.Addr(0), nodetest.Do(t, c.Addr(0), strings.Fields("CODIS.COLOCATE ADD "+rule)...).Int)
+		}
 	}
 	if d.hotKeys {
 		nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "hot-key-cache", "1mb")
@@ -108,7 +109,7 @@ func newDifferential(t *testing.T, seed uint64) *differential {
 		return w
 	}
 	d.observer = connect("observer", 2)
-	d.same(d.observer, "ACL SETUSER limited on >secret ~{a}* ~{q}* ~r:* &* +@all -@hash")
+	d.same(d.observer, "ACL SETUSER limited on >secret ~{a}* ~{q}* ~r:* ~o:* &* +@all -@hash")
 	for i := range 8 {
 		d.clients = append(d.clients, connect(fmt.Sprint("client ", i), 2+i%2))
 	}
@@ -269,9 +270,11 @@ const scriptSet = `EVAL "return redis.call('set', ARGV[1], ARGV[2])" `
 
 // featured returns commands that behave as on a single server under the run's settings.
 func (d *differential) featured() []string {
-	templates := []string{scriptSet + "1 {a}0 {a}? #; GET {a}1", `EVAL "return {redis.call('incr', KEYS[1])}" 1 {a}?`, "MULTI; " + scriptSet + "1 {a}h {a}? #; GET {a}?; EXEC"}
+	templates := []string{scriptSet + "1 {a}0 {a}? #; GET {a}1", `EVAL "return {redis.call('incr', KEYS[1])}" 1 {a}?`, "MULTI; " + scriptSet + "1 {a}h {a}? #; GET {a}?; EXEC",
+		"UNWATCH; MULTI; MSET {b}t # {c}t #; EXPIRE {b}t 1000; EXPIRE {c}t 1000; DEL {a}?; EXEC", "UNWATCH; MULTI; GET {b}?; MGET {a}? {c}t; EXISTS {b}t; EXEC"}
 	if d.rule {
-		templates = append(templates, "SET r:0 #; RENAME r:0 r:1", "UNWATCH; MULTI; INCR r:?; MGET r:0 r:1; EXEC", scriptSet+"1 r:2 r:? #; GET r:?")
+		templates = append(templates, "SET r:0 #; RENAME r:0 r:1", "UNWATCH; MULTI; INCR r:?; MGET r:0 r:1; EXEC", scriptSet+"1 r:2 r:? #; GET r:?",
+			"SET o:1 #; RENAME o:1 o:1:old; MGET o:?:old o:?", "UNWATCH; MULTI; INCR o:0; RPUSH o:0:log? #; EXEC", scriptSet+"1 o:1 o:1:n? #; GET o:1:n?")
 	}
 	if d.split || d.oneGroup {
 		templates = append(templates, "UNWATCH; MULTI; SET {a}? #; MGET {b}? {c}?; INCR {b}?; EXEC")
@@ -284,9 +287,10 @@ func (d *differential) featured() []string {
 	}
 	if d.automatic {
 		templates = append(templates, "SET x:? #; RENAME x:? x:n#; GET x:?", "UNWATCH; MULTI; INCR y?; RPUSH z:? #; LLEN z:?; EXEC", "SADD s:? #; SINTERCARD 2 s:0 s:1",
+			"UNWATCH; MULTI; INCR m:7; RPUSH m:7:log #; EXEC; MULTI; INCR m:8; RPUSH m:8:log #; EXEC; MULTI; INCR m:9; RPUSH m:9:log #; EXEC",
 			"WATCH w:? v:?; MULTI; INCR w:?; INCR v:?; EXEC", `EVAL "return redis.call('incr', KEYS[1]) + redis.call('incr', KEYS[2])" 2 e:? y?`)
 	}
-	if d.automatic && d.scriptKeys == "warn" {
+	if d.automatic && (d.scriptKeys == "warn" || d.scriptKeys == "check") {
 		templates = append(templates, `SET u:? #; EVAL "redis.call('incr', KEYS[1]) return redis.call('incr', ARGV[1])" 1 k:? u:?; GET u:?`)
 	}
 	return d.pick(templates...)

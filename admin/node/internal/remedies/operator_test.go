@@ -24,6 +24,8 @@ type operator struct {
 	keys []string
 	// formerMaster is a failed server that the remedy abandons. It remains a problem, but only as a replica.
 	formerMaster string
+	// works, if not nil, sends the traffic that must succeed after the remedy.
+	works func() error
 }
 
 // admin runs an admin command whose arguments have no spaces.
@@ -151,4 +153,7 @@ func (o *operator) verify(code string) {
 		}
 	}
 	o.write(o.keys...)
+	if o.works != nil {
+		nodetest.Must(o.t, o.works())
+	}
 }

@@ -64,7 +64,13 @@ var remedyCases = []remedyCase{
 	{"job-paused", "", jobPaused},
 	{"job-paused", "no longer wanted", jobPaused},
 	{"cross-slot", "needs this", crossSlotTraffic},
+	{"cross-slot", "must be atomic", transactionTooLargeForARule},
+	{"cross-slot", "need no atomicity", transactionTooLargeForARule},
 	{"script-keys", "needs this", scriptWithUndeclaredKeys},
+	{"colocation-full", "", ruleOutgrowsItsServer},
+	{"colocation-full", "need no atomicity", ruleOutgrowsItsServer},
+	{"colocation-full", "no application uses", ruleOutgrowsItsServer},
+	{"colocation-skew", "need no atomicity", ruleHasMostKeys},
 }
 
 // TestRemedies provokes each problem, runs the commands that codis info prints, and checks that the problem clears and
@@ -245,23 +251,6 @@ func jobPaused(t *testing.T) *operator {
 	job := o.admin("CODIS.MIGRATE 0 511 2 KEYS 1").Int
 	o.admin("CODIS.JOB %d PAUSE", job)
 	o.admin("CODIS.JOB %d LIMIT KEYS 0", job)
-	return o
-}
-
-func crossSlotTraffic(t *testing.T) *operator {
-	o := withEmptyGroup(t)
-	o.write("rq:job:1", "rq:queue")
-	o.admin("MSETNX rq:job:1 a rq:queue b")
-	return o
-}
-
-func scriptWithUndeclaredKeys(t *testing.T) *operator {
-	o := withEmptyGroup(t)
-	o.keys = append(o.keys, "jobs:default")
-	nodetest.WaitFor(t, "the script to be noticed", func() error {
-		nodetest.Do(t, o.addr, "EVAL", "return redis.call('set', KEYS[1]..':default', 'jobs:default')", "1", "jobs")
-		return nodetest.Lacks(o.admin("CODIS.INFO").Text(), "script-keys")
-	})
 	return o
 }
 

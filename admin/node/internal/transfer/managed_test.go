@@ -116,6 +116,8 @@ func TestRestoreRebuildsManagedCluster(t *testing.T) {
 	old.Run("config set durability-replicas 1 slowlog-max-len 77")
 	old.Run("user set shop on >till ~shop:* +@read")
 	old.Run("colocate add jobs --prefix jobs:")
+	old.Run("colocate add users --prefix user: --separator :")
+	old.Run("colocate add cache --prefix cache: --split")
 	for _, v := range nodetest.Attached(old.Settled().Machines...) {
 		if v.Group == 1 && v.Role == "replica" { // leaves a promotion epoch in the data
 			nodetest.Promote(t, old.Nodes["n1"].Addr, v.Addr)
@@ -123,7 +125,8 @@ func TestRestoreRebuildsManagedCluster(t *testing.T) {
 	}
 	old.Settled()
 	fill(t, c, 300, 10)
-	for _, command := range [][]string{{"FUNCTION", "LOAD", library}, {"MSET", "jobs:a", "1", "jobs:b", "2"}, {"SELECT", "9"}, {"SET", "expiring", "soon", "EX", "10000"}} {
+	for _, command := range [][]string{{"FUNCTION", "LOAD", library}, {"MSET", "jobs:a", "1", "jobs:b", "2"}, {"SELECT", "9"}, {"SET", "expiring", "soon", "EX", "10000"},
+		{"MSET", "user:1:a", "1", "user:2:a", "2", "user:3:a", "3", "new", "4"}, {"RENAME", "new", "exact"}} {
 		nodetest.MustDo(t, c, command...)
 	}
 	nodetest.AwaitWarning(t, old.Nodes["n1"].Addr, "no-backup")
@@ -174,6 +177,12 @@ func TestRestoreRebuildsManagedCluster(t *testing.T) {
 			}
 			nodetest.MustDo(t, c, "RENAME", "jobs:a", "jobs:c") // needs the rule, and a replica's acknowledgement
 			nodetest.MustDo(t, c, "SELECT", "9")
+			for _, names := range [][2]string{{"user:1:a", "user:1"}, {"user:2:a", "user:2:b"}, {"user:3:a", "user:3:b"}, {"exact", "new"}} {
+				nodetest.MustDo(t, c, "RENAME", names[0], names[1])
+			}
+			if rules := exportOf(t, s.Nodes["n1"].Addr).Rules; len(rules) != len(was.Rules) {
+				t.Errorf("got the rules %+v, want %+v", rules, was.Rules)
+			}
 			if ttl := nodetest.MustDo(t, c, "TTL", "expiring").Int; ttl < 5000 {
 				t.Errorf("the TTL is %d", ttl)
 			}

@@ -153,7 +153,7 @@ func TestRestoreOntoExternalServersBesideManagedNodes(t *testing.T) {
 		if !named {
 			line, text = "restore "+dir, address.ReplaceAllString(original, server.Addr)
 		} else {
-			nodetest.Must(t, os.WriteFile(table, []byte(strings.Replace(text, `"settings": {}`, `"settings": {"backend-tls": "yes"}`, 1)), 0o600))
+			nodetest.Must(t, os.WriteFile(table, []byte(strings.Replace(text, `"settings": {`, `"settings": {"backend-tls": "yes",`, 1)), 0o600))
 			s.Refuses(line, "edit the backend-tls settings in "+table)
 		}
 		nodetest.Must(t, os.WriteFile(table, []byte(text), 0o600))

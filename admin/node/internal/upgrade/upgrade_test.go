@@ -272,7 +272,7 @@ func checkMixed(t *testing.T, r *release, addrs []string) {
 		t.Errorf("the format was raised while an old node is a member: %s", history)
 	}
 	// An old leader cannot parse the command. A new one names the outdated version.
-	refusal := regexp.MustCompile(string(topology.CodeUpgrade) + `|v0\.\d-old|no setting|unknown subcommand|%R~`)
+	refusal := regexp.MustCompile(string(topology.CodeUpgrade) + `|v0\.\d-old|no setting|unknown subcommand|%R~|"batch" is not`)
 	for _, command := range r.newer {
 		if _, err := nodetest.Try(t, addrs[0], command...); err == nil || !refusal.MatchString(err.Error()) {
 			t.Errorf("%q in a mixed cluster: got %v, want a refusal", command, err)
