@@ -145,7 +145,7 @@ func (b *batch) copyRemaining(ctx context.Context, held uint64, until time.Time)
 }
 
 // markTarget writes a rule job's marker before the switch, which then takes its time. A later transaction can use keys that had different
-// owners, so a rewind to an earlier time must exclude all of it.
+// owners, so a rewind to an earlier time must exclude all of it (SAFETY C7).
 func (b *batch) markTarget(ctx context.Context) error {
 	if b.claims == nil || !b.c.store.State().Journaled(b.to) {
 		return nil

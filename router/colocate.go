@@ -12,7 +12,7 @@ import (
 )
 
 // With colocate auto, a request whose keys are in several slots waits while the leader adds a rule, and is then dispatched again
-// (COMMANDS K1 to K3). A loop has one call in flight for each kind of request, and all requests of that kind wait for it.
+// (COMMANDS U1 to U3). A loop has one call in flight for each kind of request, and all requests of that kind wait for it.
 
 const (
 	// refusalLifetime is how long a loop repeats a refusal instead of asking the leader again.

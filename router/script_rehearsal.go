@@ -16,7 +16,7 @@ import (
 	"codis/router/resp"
 )
 
-// A call that may use undeclared keys is first rehearsed without its writes, and waits for the rule that this reveals (COMMANDS K3). The
+// A call that may use undeclared keys is first rehearsed without its writes, and waits for the rule that this reveals (COMMANDS U3). The
 // rehearsal of a script without declared keys also shows where it must run.
 
 const (

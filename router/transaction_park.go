@@ -10,7 +10,7 @@ import (
 
 // A new rule can move watched keys to another server, and not every client retries an EXEC that returns nil. A session that waits for
 // a rule therefore parks its WATCH: it takes a digest of the keys, and afterwards watches them again if the digest is the same
-// (COMMANDS K2). Whenever that is not possible, EXEC returns nil.
+// (COMMANDS U2). Whenever that is not possible, EXEC returns nil.
 
 // maxParkedBytes bounds the names that a watch keeps.
 const maxParkedBytes = 4 << 10

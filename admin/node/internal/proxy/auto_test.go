@@ -237,6 +237,7 @@ func TestSlowAutomaticJob(t *testing.T) {
 	go func() { first <- a.do("EVAL return(#redis.call('keys','q:*')) 1 q:a") }()
 	a.await("the job", func(s *topology.State) bool { _, running := s.AutomaticJob(); return running })
 	a.want("MULTI; INCR one; INCR other; EXEC; MSETNX a 1 b 1 c 1", "1") // these need no rule that overlaps
+	a.want("EVAL return(#redis.call('keys','free:*')) 1 free:1", "0")
 	time.Sleep(300 * time.Millisecond)
 	if _, running := a.state().AutomaticJob(); !running {
 		t.Fatal("the slow job has ended")
