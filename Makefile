@@ -28,7 +28,7 @@ export CODIS_TEST_SERVERS ?= $(CURDIR)/bin/servers
 
 # Tests that Redis 7.0 skips in whole or in part, and one rotation, because AUTH has changed since.
 LATEST_TESTS := TestEveryKeyedCommandIsKnown TestRandomWrites TestReplaysAnyType TestFieldDoesNotExpireOnTarget TestStreamKeepsIdempotentProducers TestWAITAOF TestBlockedClientSeesUnreportedChanges TestGuardTwoChannels TestWaitForFsyncIsReported TestKeepsExpiries \
-	TestExpiredFieldsDoNotWin TestExpiringFieldsAreNoDivergence TestNewerEventClasses TestRotationDoesNotWaitForARemovedNode
+	TestExpiredFieldsDoNotWin TestExpiringFieldsAreNoDivergence TestFieldTTLsSurviveAReplay TestNewerEventClasses TestRotationDoesNotWaitForARemovedNode
 # Tests in which goroutines share the most state: table changes, leases, elections, pub/sub and shutdown.
 RACE_TESTS   := ^Test(L[1-4]|F3|P[1-4]_|Loops|Stop|Drain|MetricsCount|SlowLog|Usage|ThreeNodes|KilledLeader|LeaderWork|Close|Reports|PauseResumeCancel|AllTypesMigrate|UnreachableNodesAreDisconnected)|UnderLoad
 RACE_TESTS   := $(RACE_TESTS)|^Test(BarrierWaitsForDrainingNode|BarrierOutlastsPartitionedMember|BarrierOutlastsRemovedMember|BarrierOutlastsLongerLease|BarrierAfterServeModeEnded|BarrierSkipsClosedNode)
@@ -92,7 +92,7 @@ test-latest: ## Run LATEST_TESTS against Redis 8.8 and require each to pass (nee
 	test -x bin/servers/redis-8.8/bin/redis-server || \
 		micromamba create -qy -p "$(CURDIR)/bin/servers/redis-8.8" --override-channels -c conda-forge redis-server=8.8
 	PATH="$(CURDIR)/bin/servers/redis-8.8/bin:$$PATH" go test -v $(ARGS) -run "$$(echo $(LATEST_TESTS) | tr ' ' '|')" \
-		./router ./migrate/failover ./migrate/mover ./migrate/parts $(addprefix ./admin/node/internal/,proxy safety secrets) >bin/latest.log || { cat bin/latest.log; exit 1; }
+		./router ./migrate/failover ./migrate/mover ./migrate/parts $(addprefix ./admin/node/internal/,journal proxy safety secrets) >bin/latest.log || { cat bin/latest.log; exit 1; }
 	@! grep -e '--- SKIP' bin/latest.log
 	@for name in $(LATEST_TESTS); do grep -e "--- PASS: $$name " bin/latest.log || { echo "$$name did not run"; exit 1; }; done
 

@@ -3,12 +3,17 @@ package admin
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"codis/admin/internal/journal"
 	"codis/admin/internal/operation"
+	"codis/migrate/fence"
+	"codis/migrate/pipeline"
+	"codis/migrate/redis"
 	"codis/raftstore/topology"
 )
 
@@ -33,6 +38,7 @@ type Journal struct {
 	From          *int64             `json:"from" doc:"Earliest time to which the cluster can be rewound, in Unix milliseconds; null if there is none"`
 	Groups        List[JournalGroup] `json:"groups"`
 	Nodes         List[JournalNode]  `json:"nodes"`
+	Gaps          List[JournalGap]   `json:"gaps" doc:"Later periods to which the cluster cannot be rewound"`
 }
 
 // JournalGroup is the period that the journals of a group's servers cover together.
@@ -67,17 +73,31 @@ type JournalNode struct {
 
 func (o *Ops) journal(ctx context.Context, _ Caller, _ none) (Journal, error) {
 	s := o.cfg.Store.State()
-	j := Journal{MaxAgeSeconds: int64(s.Settings.Duration("journal-max-age").Seconds())}
 	if err := checkJournalFormat(s); err != nil {
-		return j, err
+		return Journal{}, err
 	}
-	var found map[string]journal.Status
-	if o.cfg.Safety.Journals != nil {
-		found = o.cfg.Safety.Journals(ctx)
+	return journalOf(s, o.journals(ctx), time.Now().UnixMilli()), nil
+}
+
+// journals queries the reachable nodes.
+func (o *Ops) journals(ctx context.Context) map[string]journal.Status {
+	if o.cfg.Safety.Journals == nil {
+		return nil
 	}
-	stretches := map[string][]journal.Stretch{}
+	return o.cfg.Safety.Journals(ctx)
+}
+
+// journalOf merges the journals of nodes, by ID. now is in Unix milliseconds.
+func journalOf(s *topology.State, found map[string]journal.Status, now int64) Journal {
+	j := Journal{MaxAgeSeconds: int64(s.Settings.Duration("journal-max-age").Seconds())}
+	stretches, tenures := map[string][]journal.Stretch{}, s.Tenures(now)
 	for id := range s.Groups {
 		stretches[s.Label(id)] = nil
+	}
+	for label, tenure := range tenures {
+		if now-tenure[1] < 1000*j.MaxAgeSeconds {
+			stretches[label] = nil
+		}
 	}
 	for _, id := range sortedKeys(s.Nodes) {
 		status, reachable := found[id]
@@ -101,8 +121,9 @@ func (o *Ops) journal(ctx context.Context, _ Caller, _ none) (Journal, error) {
 	slices.SortStableFunc(j.Groups, func(a, b JournalGroup) int { return a.Group - b.Group })
 	if ends := j.nearest(s, 0); ends != nil {
 		j.From = &ends[0]
+		j.Gaps = j.clusterGaps(tenures)
 	}
-	return j, nil
+	return j
 }
 
 // journalGroup merges the stretches of a group's servers.
@@ -124,13 +145,66 @@ func journalGroup(s *topology.State, label string, stretches []journal.Stretch) 
 	return g
 }
 
+// expireKeys scans the managed masters, which makes them delete their expired keys; a rewrite would keep those. It returns a note for
+// each group that may still have values that no client can read.
+func (o *Ops) expireKeys(ctx context.Context) []string {
+	ctx, cancel := context.WithTimeout(ctx, o.cfg.AttachTimeout/4)
+	defer cancel()
+	s := o.cfg.Store.State()
+	ids, placement, idle := sortedKeys(s.Groups), s.Placement(), s.CheckStart(topology.ActivityRule) == nil
+	notes := make([]string, len(ids))
+	var all sync.WaitGroup
+	for i, id := range ids {
+		if !s.Journaled(id) {
+			continue
+		}
+		all.Go(func() {
+			hidden := 0
+			err := visitKeys(ctx, masterOf(s, id), func(db int, key []byte) {
+				if _, quarantined := fence.ParseQuarantineKey(key); quarantined || idle && !fence.IsReserved(key) && s.Slots[placement.Slot(db, key)].Group != id {
+					hidden++
+				}
+			})
+			if err != nil {
+				notes[i] = fmt.Sprintf("group %d could not be scanned (%v), so it may keep expired keys that its master has not deleted yet", id, err)
+			} else if hidden > 0 {
+				notes[i] = fmt.Sprintf("group %d keeps %d orphaned or quarantined keys; delete them with CODIS.FSCK REPAIR ORPHANS, and purge again", id, hidden)
+			}
+		})
+	}
+	all.Wait()
+	return slices.DeleteFunc(notes, func(note string) bool { return note == "" })
+}
+
+func visitKeys(ctx context.Context, t redis.Target, visit func(db int, key []byte)) error {
+	conn, err := pipeline.Dial(ctx, t.Options("", 0, 0))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	return conn.EachDatabase(ctx, func(db pipeline.Database) error {
+		for names, err := range redis.Scan(ctx, conn.One, 1000) {
+			if err != nil {
+				return err
+			}
+			for _, name := range names {
+				visit(db.Number, name)
+			}
+		}
+		return nil
+	})
+}
+
 // journalPurge waits until the reachable nodes have finished, or until shortly before its timeout.
 func (o *Ops) journalPurge(ctx context.Context, who Caller, _ none) (done Notes, err error) {
+	for _, note := range o.expireKeys(ctx) {
+		done.Addf("%s", note)
+	}
 	if err := o.propose(ctx, who, topology.JournalPurge{}); err != nil {
 		return done, err
 	}
 	nodes := map[string][]string{}
-	for end := time.Now().Add(o.cfg.AttachTimeout * 3 / 4); ; time.Sleep(200 * time.Millisecond) { // poll, because nodes send no notification
+	for end := time.Now().Add(o.cfg.AttachTimeout / 2); ; time.Sleep(200 * time.Millisecond) { // poll, because nodes send no notification
 		j, _ := o.journal(ctx, who, none{})
 		clear(nodes)
 		for _, node := range j.Nodes {

@@ -178,11 +178,14 @@ func (o *Ops) nodeRemove(ctx context.Context, who Caller, r nodeRemoval) (done N
 	if err := o.checkVacant(r.ID); err != nil && !r.Force {
 		return done, err
 	}
-	led := r.ID == o.cfg.Store.Status().LeaderID
+	led, loss := r.ID == o.cfg.Store.Status().LeaderID, o.journalLoss(ctx, r.ID)
 	if err := o.cfg.Store.RemoveNode(ctx, raftstore.Removal{ID: r.ID, Who: who.Name, Force: r.Force}); err != nil {
 		return done, err
 	}
 	done.Addf("node %s is no longer a member; stop it if it is running. To let it rejoin, run codis node reset on its machine", r.ID)
+	if loss != "" {
+		done.Addf("%s", loss)
+	}
 	leader := o.cfg.Store.Status().LeaderID
 	next, known := o.cfg.Store.State().Nodes[leader]
 	known = known && leader != r.ID

@@ -26,6 +26,12 @@ func rewindOperations() []Operation {
 		Name: "CODIS.REWIND", Sub: "LOAD", Admin: true, Do: operation.Read((*Ops).rewindLoad),
 		Help: "Run a temporary server with former data, for codis rewind",
 	}, {
+		Name: "CODIS.REWIND", Sub: "HOLD", Admin: true, Do: operation.Change((*Ops).rewindHold),
+		Help: "Protect the journal's files for a time from pruning, for codis rewind",
+	}, {
+		Name: "CODIS.REWIND", Sub: "RENEW", Admin: true, Do: operation.Change((*Ops).rewindRenew),
+		Help: "Keep other rewinds from starting, for codis rewind",
+	}, {
 		Name: "CODIS.REWIND", Sub: "BEGIN", Admin: true, Takes: TakesServers, Do: operation.Change((*Ops).rewindBegin),
 		Help: "Record the start of a rewind in the journal and the history, as codis rewind does",
 	}}
@@ -33,8 +39,9 @@ func rewindOperations() []Operation {
 
 // RewindPlan describes the cluster at a time. Its encoding is internal to one version.
 type RewindPlan struct {
-	// Owners holds the group of each slot.
+	// Owners holds the group of each slot. Slots replaces it if an earlier version would misread the rules, which makes that version fail.
 	Owners []int           `json:"owners"`
+	Slots  []int           `json:"slots,omitempty"`
 	Rules  []topology.Rule `json:"rules"`
 	Groups []RewindGroup   `json:"groups"`
 	// Databases is the current number of databases.
@@ -111,8 +118,15 @@ func (o *Ops) planAt(ctx context.Context, s *topology.State, at int64) (p Rewind
 	for _, slot := range then.Slots {
 		p.Owners = append(p.Owners, slot.Group)
 	}
-	p.Rules, p.Databases = then.Rules, s.Fleet.Databases
+	if p.Rules, p.Databases = then.Rules, s.Fleet.Databases; hasNewRules(then) || hasNewRules(s) {
+		p.Owners, p.Slots = nil, p.Owners
+	}
 	return p, ""
+}
+
+// hasNewRules reports whether the command of a version before topology.RuleKindsFormat would misplace keys.
+func hasNewRules(s *topology.State) bool {
+	return slices.ContainsFunc(s.Rules, func(r topology.Rule) bool { return r.Kind != topology.RulePin })
 }
 
 // bestSources orders the sources of a group, and drops those that may lack writes. It returns nil unless one is complete. The best
@@ -207,8 +221,44 @@ func (o *Ops) rewindLoad(ctx context.Context, _ Caller, r rewindLoad) (scratch.S
 	return scratch.Status{}, operation.Refuse(topology.CodeNoNode, "", "node %s is unreachable, or runs an earlier version", operation.Quote(load.Source.Node))
 }
 
+// RewindHeld is the reply to CODIS.REWIND HOLD.
+type RewindHeld struct {
+	operation.Named
+	Epoch uint64 `json:"epoch" doc:"Epoch at which the preview starts"`
+}
+
+func (o *Ops) rewindHold(ctx context.Context, who Caller, r rewindTime) (held RewindHeld, err error) {
+	if err := o.cfg.Store.State().CheckRewindStart(time.Now().UnixMilli()); err != nil {
+		return held, err
+	}
+	out, err := o.cfg.Store.Propose(ctx, topology.Command{Who: who.Name, Body: topology.JournalHold{At: int64(r.At)}})
+	held.Epoch = out.Epoch
+	return held, cmp.Or(err, out.Err())
+}
+
+type rewindRenewal struct {
+	ID   string `syntax:"id" json:"id" doc:"ID of the rewind"`
+	Done bool   `syntax:"[DONE]" json:"done" doc:"The rewind has ended"`
+}
+
+func (o *Ops) rewindRenew(ctx context.Context, who Caller, r rewindRenewal) (Notes, error) {
+	return Notes{}, o.propose(ctx, who, topology.RewindRenew(r))
+}
+
 type rewindBegin struct {
-	Text string `syntax:"text" json:"text" doc:"What the rewind does"`
+	Text      string `syntax:"text" json:"text" doc:"What the rewind does"`
+	ID        string `syntax:"[ID id]" json:"id" doc:"Exclude other rewinds while CODIS.REWIND RENEW is called with this ID"`
+	Previewed epoch  `syntax:"[PREVIEWED epoch]" json:"previewed" doc:"Refuse if another rewind has run after this epoch"`
+}
+
+type epoch uint64
+
+func (e *epoch) ParseArg(arg string) error {
+	n, err := strconv.ParseUint(arg, 10, 64)
+	if *e = epoch(n); err != nil {
+		return operation.BadArg("%s is not an epoch", operation.Quote(arg))
+	}
+	return nil
 }
 
 // RewindBegun is the reply to CODIS.REWIND BEGIN.
@@ -222,6 +272,9 @@ func (o *Ops) rewindBegin(ctx context.Context, who Caller, r rewindBegin) (begun
 	if s.Format < topology.JournalFormat {
 		return begun, nil
 	}
+	if r.ID == "" && hasNewRules(s) {
+		return begun, operation.Refuse(topology.CodeUpgrade, "use the codis command of the nodes' version", "this command does not know the cluster's kinds of co-location rules")
+	}
 	if s.Rewindable() {
 		for id, g := range s.Groups {
 			if !s.Journaled(id) {
@@ -233,5 +286,9 @@ func (o *Ops) rewindBegin(ctx context.Context, who Caller, r rewindBegin) (begun
 		}
 		begun.At, text = at, text+"; the state before it is that of "+topology.FormatTime(at)
 	}
-	return begun, o.propose(ctx, who, topology.RewindNote{Text: text})
+	note := topology.RewindNote{Text: text, ID: operation.OneLine(r.ID), Previewed: uint64(r.Previewed)}
+	if s.Format >= topology.RewindFormat {
+		note.Undo = begun.At
+	}
+	return begun, o.propose(ctx, who, note)
 }

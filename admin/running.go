@@ -3,6 +3,7 @@ package admin
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"codis/raftstore/topology"
 )
@@ -24,6 +25,10 @@ func (w Work) String() string {
 func (o *Ops) running(s *topology.State) (list List[Work]) {
 	for _, w := range s.Running() {
 		switch w.Activity {
+		case topology.ActivityRewind:
+			if w.Until <= time.Now().UnixMilli() {
+				continue
+			}
 		case topology.ActivityTask, topology.ActivityRestore:
 			if o.cfg.Fleet != nil {
 				progress := o.cfg.Fleet.Progress()

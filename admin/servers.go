@@ -231,7 +231,12 @@ func (o *Ops) nodeDrain(ctx context.Context, who Caller, r nodeDrain) (Planned, 
 	p, err := o.submit(ctx, who, r.Preview, func(v fleet.View) (fleet.Change, error) {
 		return v.Drain(fleet.Drain{Node: r.ID, All: r.All, Force: r.Force})
 	})
-	return Planned{Steps: p.Steps}, err
+	if p.Task = nil; err == nil {
+		if loss := o.journalLoss(ctx, r.ID); loss != "" {
+			p.Notes = List[string]{loss + "; to keep them, remove the node only after journal-max-age"}
+		}
+	}
+	return p, err
 }
 
 type nodeUndrain struct {

@@ -146,23 +146,30 @@ func (a *Assignments) UnmarshalJSON(text []byte) error {
 
 // configSet changes cluster settings atomically. It rejects a change that would lock the nodes out of servers that they can
 // currently use.
-func (o *Ops) configSet(ctx context.Context, who Caller, r configSet) (Notes, error) {
+// Configured is the result of a change of settings. Its RESP reply has no notes.
+type Configured struct{ Notes }
+
+// Reply returns OK.
+func (Configured) Reply() any { return Notes{}.Reply() }
+
+func (o *Ops) configSet(ctx context.Context, who Caller, r configSet) (done Configured, _ error) {
 	for i, one := range r.Settings {
 		d, _ := topology.FindSetting(one.Name)
 		r.Settings[i].Value = d.Normal(one.Value)
 	}
 	if err := topology.CheckSettings(r.Settings); err != nil {
-		return Notes{}, err
+		return done, err
 	}
 	if err := o.checkBackend(ctx, r.Settings); err != nil {
-		return Notes{}, err
+		return done, err
 	}
 	if i := slices.IndexFunc(r.Settings, topology.SettingSet.HasNewEvents); i >= 0 {
 		if err := o.checkEvents(ctx, r.Settings[i]); err != nil {
-			return Notes{}, err
+			return done, err
 		}
 	}
-	return Notes{}, o.propose(ctx, who, topology.SetAll(r.Settings))
+	done.Notes.Notes = o.retentionLoss(ctx, who, r.Settings)
+	return done, o.propose(ctx, who, topology.SetAll(r.Settings))
 }
 
 // checkEvents returns an error if any master rejects the given keyspace event classes.
@@ -180,7 +187,7 @@ type configReset struct {
 	Names []string `syntax:"name [name ...]" json:"names" doc:"Settings"`
 }
 
-func (o *Ops) configReset(ctx context.Context, who Caller, r configReset) (Notes, error) {
+func (o *Ops) configReset(ctx context.Context, who Caller, r configReset) (Configured, error) {
 	var defaults Assignments
 	for _, name := range r.Names {
 		d, _ := topology.FindSetting(strings.ToLower(name)) // configSet rejects unknown names

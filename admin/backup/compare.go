@@ -16,7 +16,6 @@ import (
 	"codis/migrate/pipeline"
 	"codis/migrate/rdb"
 	"codis/migrate/redis"
-	"codis/router/resp"
 )
 
 const (
@@ -39,8 +38,10 @@ type value struct {
 	isString     bool
 	// expiry is in Unix milliseconds, or -1.
 	expiry, memory int64
-	// pieces replaces payload for a big key.
+	// pieces replaces payload for a big key, and if the masters cannot read the payload.
 	pieces *pieces
+	// expired is set, and only key, if the value can no longer be read.
+	expired bool
 }
 
 // page holds values of one database.
@@ -54,11 +55,10 @@ type page struct {
 func (r *rewinder) compare(ctx context.Context, group int, t redis.Target, m *meter) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	pages, expired := make(chan page, 2), int64(0)
+	pages := make(chan page, 2)
 	go func() { // the loop below waits for it
 		defer close(pages)
-		var err error
-		if expired, err = r.read(ctx, group, t, pages); err != nil {
+		if err := r.read(ctx, group, t, pages); err != nil {
 			cancel(err)
 		}
 	}()
@@ -70,55 +70,87 @@ func (r *rewinder) compare(ctx context.Context, group int, t redis.Target, m *me
 			m.keys.Add(int64(len(p.values)))
 		}
 	}
-	r.result.Expired += expired
 	return context.Cause(ctx)
 }
 
-// read sends the selected values of a group to pages, and returns the number of selected keys that have expired.
-func (r *rewinder) read(ctx context.Context, group int, t redis.Target, pages chan<- page) (expired int64, err error) {
+// read sends the selected values of a group to pages.
+func (r *rewinder) read(ctx context.Context, group int, t redis.Target, pages chan<- page) (err error) {
 	loaded, err := audit.Take(ctx, t)
 	if err != nil {
-		return 0, err
+		return err
 	}
+	dialect, err := mover.AskDialect(ctx, t.Options("", 0, scanLimit))
+	if err != nil {
+		return err
+	}
+	format := mover.Negotiate([]mover.Dialect{dialect}, slices.Collect(maps.Values(r.dialects)))
 	conn, err := pipeline.Dial(ctx, t.Options("", 0, scanLimit))
 	if err != nil {
-		return 0, err
+		return err
 	}
 	defer conn.Close()
-	owned := func(db int, key []byte) bool { return r.past.owns(group, db, key) }
-	counted, err := r.countExpired(ctx, t, conn, owned)
+	owned := func(db int, key []byte) bool { return r.past.claim(group, db, key) }
+	finish, err := r.readExpired(ctx, t, conn, owned, pages)
 	if err != nil {
-		return 0, err
+		return err
 	}
+	defer func() { err = cmp.Or(err, finish(ctx)) }()
 	for _, db := range slices.Sorted(maps.Keys(loaded.Keyspace)) {
 		if r.DB != nil && db != *r.DB {
 			continue
 		}
 		p := page{db: db}
+		send := func() error {
+			err := markEmptyHashes(ctx, t, p)
+			pages <- p
+			p = page{db: db}
+			return err
+		}
 		add := func(v value) error {
-			if p.values, p.bytes = append(p.values, v), p.bytes+len(v.payload); len(p.values) == pageKeys || p.bytes > pageBytes || v.pieces != nil {
-				pages <- p
-				p = page{db: db}
+			p.values, p.bytes = append(p.values, v), p.bytes+len(v.payload)
+			if v.pieces != nil {
+				p.bytes += int(v.memory)
+			}
+			if len(p.values) == pageKeys || p.bytes > pageBytes {
+				return send()
 			}
 			return ctx.Err()
 		}
-		big, err := readOnce(ctx, conn, selection{db: db, count: loaded.Keyspace[db], match: r.Match, big: bigKeys, plain: !r.hasOldServer}, func(v mover.Value) error {
+		s := selection{db: db, count: loaded.Keyspace[db], match: r.Match, big: bigKeys, plain: !r.hasOldServer, format: format}
+		big, err := readOnce(ctx, conn, s, func(v mover.Value) error {
 			if !owned(db, v.Key()) {
 				return nil
 			}
-			return add(valueOf(v))
+			return r.addValue(v, format, add)
 		})
 		for _, key := range big {
 			if err == nil && owned(db, key) {
-				err = r.readBig(ctx, conn, db, key, add)
+				err = r.readBig(ctx, conn, db, key, format, add)
 			}
 		}
-		if pages <- p; err != nil {
-			_, _ = counted(ctx)
-			return 0, err
+		if err := cmp.Or(err, send()); err != nil {
+			return err
 		}
 	}
-	return counted(ctx)
+	return nil
+}
+
+// addValue passes a value to add in a form that the masters accept, or returns why they accept none.
+func (r *rewinder) addValue(v mover.Value, format mover.Format, add func(value) error) error {
+	const leastLimit = 1 << 20 // of proto-max-bulk-len
+	payload, expiry := v.Dump()
+	inPieces := format.NoDump != "" && (!v.IsString() || r.hasOldServer)
+	if !inPieces && len(payload) < leastLimit {
+		return add(valueOf(v))
+	}
+	commands, err := v.Commands()
+	switch key := bytes.Clone(v.Key()); {
+	case err != nil:
+		return err
+	case inPieces:
+		return add(value{key: key, expiry: expiry, memory: max(v.Memory(), int64(len(payload))), pieces: &pieces{temporary: r.temporaryName(key), commands: cloneCommands(commands)}})
+	}
+	return add(valueOf(v))
 }
 
 func valueOf(v mover.Value) value {
@@ -163,52 +195,6 @@ func (v value) command(mode Mode) [][]byte {
 	return args
 }
 
-// countExpired makes a temporary server a master, and returns a function that returns the number of selected keys that it has
-// expired since. No command lists such keys, but a master announces each one as it deletes it.
-func (r *rewinder) countExpired(ctx context.Context, t redis.Target, conn *pipeline.Conn, owned func(int, []byte) bool) (func(context.Context) (int64, error), error) {
-	const end = fence.Prefix + "end"
-	events, err := resp.Dial(ctx, t.Options("", 0, 0))
-	if err != nil {
-		return nil, err
-	}
-	db := "[0-9]*"
-	if r.DB != nil {
-		db = strconv.Itoa(*r.DB)
-	}
-	_, err = events.Pipeline(ctx, []string{"PSUBSCRIBE", "__keyspace@" + db + "__:" + cmp.Or(r.Match, "*")}, []string{"SUBSCRIBE", end})
-	for _, command := range [][]string{{"CONFIG", "SET", "notify-keyspace-events", "Kx"}, {"REPLICAOF", "NO", "ONE"}} {
-		if err == nil {
-			_, err = conn.One(ctx, command...)
-		}
-	}
-	if err != nil {
-		events.Close()
-		return nil, err
-	}
-	expired, done := int64(0), make(chan error, 1)
-	go func() { // the returned function waits for it
-		for {
-			event, err := events.Receive(ctx)
-			if err != nil || len(event.Array) != 4 { // a pmessage has four elements
-				done <- err
-				return
-			}
-			number, key, _ := bytes.Cut(bytes.TrimPrefix(event.Array[2].Str, []byte("__keyspace@")), []byte("__:"))
-			if db, _ := strconv.Atoi(string(number)); owned(db, key) {
-				expired++
-			}
-		}
-	}()
-	return func(ctx context.Context) (int64, error) {
-		defer events.Close()
-		if _, err := conn.One(ctx, "PUBLISH", end, ""); err != nil {
-			events.Close()
-		}
-		err := <-done
-		return expired, err
-	}, nil
-}
-
 // decide compares a page with the cluster's keys, and records the changes.
 func (r *rewinder) decide(ctx context.Context, p page) error {
 	if len(p.values) == 0 {
@@ -224,15 +210,16 @@ func (r *rewinder) decide(ctx context.Context, p page) error {
 			return err
 		}
 	}
-	if r.Mode == ModeExact && r.former[p.db] == nil {
-		r.former[p.db] = keySet{}
-	}
 	b := batch{DB: p.db}
 	for i, v := range p.values {
-		if r.Mode == ModeExact {
-			r.former[p.db].add(v.key)
-		}
 		switch {
+		case v.expired && sizes[i] == 0:
+			r.result.Expired++
+			continue
+		case v.expired:
+			r.result.Unchanged++
+			r.outlived.add(p.db, v.key)
+			continue
 		case sizes[i] == 0:
 			r.result.Create.add(p.db, v.key)
 			if v.memory += keyOverhead; v.expiry >= 0 {
@@ -244,8 +231,12 @@ func (r *rewinder) decide(ctx context.Context, p page) error {
 		default:
 			r.result.Overwrite.add(p.db, v.key)
 		}
+		if v.pieces != nil && v.pieces.length == "" {
+			b.count(r.groupOf(p.db, v.key), cost{v.memory - sizes[i], v.pieces.write(&b, v, r.Mode)})
+			continue
+		}
 		if v.pieces != nil {
-			own := batch{DB: p.db}
+			own := batch{DB: p.db, IsBig: true}
 			own.count(r.groupOf(p.db, v.key), cost{v.memory, v.pieces.write(&own, v, r.Mode)}) // the old value is freed only afterwards
 			if err := r.writes.add(own); err != nil {
 				return err
@@ -286,7 +277,7 @@ func (r *rewinder) sizes(ctx context.Context, db, n int, key func(int) []byte) (
 func (r *rewinder) findSame(ctx context.Context, p page, sizes []int64, same []bool) error {
 	var candidates []int
 	for i, v := range p.values {
-		if sizes[i] > 0 && v.pieces == nil && sizes[i] <= min(bigKeys.Bytes, 8*v.memory+1024) {
+		if sizes[i] > 0 && v.pieces == nil && !v.expired && sizes[i] <= min(bigKeys.Bytes, 8*v.memory+1024) {
 			candidates = append(candidates, i)
 		}
 	}
@@ -333,7 +324,7 @@ func (r *rewinder) findNew(ctx context.Context, m *meter) error {
 		return err
 	}
 	for _, database := range databases {
-		db, seen := database.Number, r.former[database.Number]
+		db, seen := database.Number, r.past.existed[database.Number]
 		if r.DB != nil && db != *r.DB {
 			continue
 		} else if seen == nil {
@@ -352,7 +343,7 @@ func (r *rewinder) findNew(ctx context.Context, m *meter) error {
 				return err
 			}
 		}
-		delete(r.former, db)
+		delete(r.past.existed, db)
 	}
 	return nil
 }

@@ -59,7 +59,7 @@ func (s *saver) fromJournal(ctx context.Context) (err error) {
 		if caps, err := redis.AskCapabilities(ctx, conn); err == nil && hasModuleData(caps.Modules) && group == p.parts[0].group {
 			p.warnings = append(p.warnings, "warning: module data outside keys, such as search index definitions, is not in this backup")
 		}
-		_, err = r.read(ctx, t, m, func(db int, key []byte) bool { return p.owns(group, db, key) })
+		_, err = r.read(ctx, t, m, func(db int, key []byte) bool { return p.claim(group, db, key) })
 		return err
 	}); err != nil {
 		return err
@@ -76,6 +76,7 @@ func (s *saver) fromJournal(ctx context.Context) (err error) {
 		f.SHA256, s.manifest.Files = hex.EncodeToString(sum.Sum(nil)), append(s.manifest.Files, f)
 		s.notes = append(s.notes, fmt.Sprintf("%s, as of %s", f, p.name))
 	}
+	p.warn(p.warning())
 	s.notes = append(s.notes, p.warnings...)
 	return nil
 }

@@ -15,7 +15,6 @@ import (
 	"codis/admin"
 	"codis/admin/internal/journal"
 	"codis/admin/internal/scratch"
-	"codis/migrate/fence"
 	"codis/raftstore/topology"
 )
 
@@ -24,9 +23,7 @@ type past struct {
 	// name describes it in messages.
 	name  string
 	parts []part
-	// owners holds the group of each slot under placement. It is nil for a kept copy, all of whose keys count.
-	owners    []int
-	placement *topology.Placement
+	*ownership
 	// databases is the number of databases that clients can use; 0 if it is unknown.
 	databases int
 	warnings  []string
@@ -51,9 +48,11 @@ type origin struct {
 	warning string
 }
 
-// owns reports whether a key in a group's data was visible to clients. During a migration, another group has copies.
-func (p *past) owns(group, db int, key []byte) bool {
-	return !fence.IsReserved(key) && (p.owners == nil || p.owners[p.placement.Slot(db, key)] == group)
+// warn adds a warning, unless it is empty or known.
+func (p *past) warn(text string) {
+	if text != "" && !slices.Contains(p.warnings, text) {
+		p.warnings = append(p.warnings, text)
+	}
 }
 
 // pastAt finds the state at a time in the journal.
@@ -71,13 +70,13 @@ func (c Config) pastAt(ctx context.Context, at time.Time) (*past, error) {
 		return nil, err
 	}
 	then := &topology.State{Rules: plan.Rules}
-	if len(plan.Owners) != len(then.Slots) {
+	if plan.Owners = append(plan.Owners, plan.Slots...); len(plan.Owners) != len(then.Slots) {
 		return nil, errors.New("unexpected reply format; check that the nodes run the same version as this program")
 	}
 	for i, group := range plan.Owners {
 		then.Slots[i].Group = group
 	}
-	p := &past{name: topology.FormatTime(at.UnixMilli()), owners: plan.Owners, placement: then.Placement(), databases: plan.Databases}
+	p := &past{name: topology.FormatTime(at.UnixMilli()), ownership: &ownership{owners: plan.Owners, placement: then.Placement()}, databases: plan.Databases}
 	for _, g := range plan.Groups {
 		own := part{group: g.ID}
 		for _, source := range g.Sources {
@@ -122,7 +121,7 @@ func (c Config) pastIn(ctx context.Context, from string) (*past, error) {
 	default:
 		return nil, err
 	}
-	return &past{name: "the kept copy " + from, parts: []part{{origins: origins}}}, nil
+	return &past{name: "the kept copy " + from, parts: []part{{origins: origins}}, ownership: new(ownership)}, nil
 }
 
 func (c Config) pastOfBackup(ctx context.Context) (*past, error) {
@@ -136,7 +135,8 @@ func (c Config) pastOfBackup(ctx context.Context) (*past, error) {
 	}
 	servers.Machines = slices.DeleteFunc(servers.Machines, func(m admin.Machine) bool { return !m.Up || len(m.Servers) == 0 || c.Executable != "" })
 	slices.SortStableFunc(servers.Machines, func(a, b admin.Machine) int { return cmp.Compare(len(a.Servers), len(b.Servers)) })
-	p := &past{name: "the backup " + c.Dir, owners: owners(b.table.Slots), placement: (&topology.State{Rules: b.table.Rules}).Placement(), warnings: b.warnings}
+	p := &past{name: "the backup " + c.Dir, warnings: b.warnings,
+		ownership: &ownership{owners: owners(b.table.Slots), placement: (&topology.State{Rules: b.table.Rules}).Placement()}}
 	if slices.Contains(p.owners, 0) {
 		p.name = "the partial backup " + c.Dir
 	}

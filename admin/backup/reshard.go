@@ -188,6 +188,12 @@ func (s keySet) add(key []byte) bool {
 	return len(s) > before
 }
 
+func (s keySet) has(key []byte) bool {
+	sum := sha256.Sum256(key)
+	_, found := s[[12]byte(sum[:])]
+	return found
+}
+
 // selection describes the keys to read from one database.
 type selection struct {
 	db int
@@ -197,13 +203,14 @@ type selection struct {
 	match string
 	big   fence.Limits
 	// plain allows strings to be read without DUMP.
-	plain bool
+	plain  bool
+	format mover.Format
 }
 
 // readOnce reads every selected key exactly once, and returns the names of the big ones. SCAN may return a key twice, and Redis exits
 // when it loads an RDB file with a duplicate key.
 func readOnce(ctx context.Context, c *pipeline.Conn, s selection, visit func(mover.Value) error) (big [][]byte, err error) {
-	reader, err := mover.NewReader(ctx, c, mover.Format{})
+	reader, err := mover.NewReader(ctx, c, s.format)
 	if err == nil {
 		err = c.Select(ctx, s.db)
 	}
@@ -232,7 +239,12 @@ func readOnce(ctx context.Context, c *pipeline.Conn, s selection, visit func(mov
 			return nil, err
 		}
 	}
-	if want := s.count.Persistent(); s.match == "" && (persistent > want || persistent+int64(len(big)) < want) {
+	keyspace, err := c.Info(ctx, "keyspace")
+	if err != nil {
+		return nil, err
+	}
+	keys, expires := keyCounts(keyspace, s.db) // a hash without a TTL disappears when its last field expires
+	if want := s.count.Persistent(); s.match == "" && (persistent > want || persistent+int64(len(big)) < min(want, keys-expires)) {
 		return nil, fmt.Errorf("server %s %w: it returned %d of the %d keys without a TTL in database %d", c.Addr(), ErrMismatch, persistent, want, s.db)
 	}
 	return big, nil

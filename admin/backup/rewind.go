@@ -6,15 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
+	"strings"
 
 	"codis/admin"
+	"codis/migrate/mover"
 	"codis/migrate/pipeline"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 	"codis/router/bytesize"
 	"codis/router/resp"
-	"codis/router/usertext"
 )
 
 // Mode selects the keys that a rewind may change.
@@ -37,6 +37,8 @@ type Rewinding struct {
 	Match string
 	DB    *int
 	Mode  Mode
+	// MakeRoom lets servers with an eviction policy evict other keys, and makes ModeExact delete keys before it writes any.
+	MakeRoom bool
 	// Nodes returns the options with which to connect to a working node as a client.
 	Nodes func(context.Context) (resp.ClientOptions, error)
 	// Confirm is called with the preview before anything changes. An error from it ends the rewind.
@@ -96,17 +98,19 @@ type rewinder struct {
 	placement *topology.Placement
 	// hasOldServer means that a server is older than Redis 7, and so lacks PEXPIRETIME.
 	hasOldServer bool
-	// deletions are applied before writes, to free memory.
+	// dialects describes the masters, by group.
+	dialects          map[int]mover.Dialect
 	deletions, writes spool
-	// former holds the selected keys that existed then, by database. Only ModeExact fills it.
-	former map[int]keySet
+	// outlived holds the keys that exist although their former TTL has passed.
+	outlived Keys
+	lease    *rewindLease
 }
 
 // Rewind restores keys of the running cluster to their state at c.At, or in a backup or kept copy. It reads all of that first and
 // records the changes in temporary files, so it changes nothing unless the source is complete and the changes fit. It writes as a
 // client of a node, so slots may migrate and masters may change meanwhile.
 func Rewind(ctx context.Context, c Config, options Rewinding) (Rewound, error) {
-	r := &rewinder{Config: c, Rewinding: options, cluster: cluster{nodes: options.Nodes}, former: map[int]keySet{}}
+	r := &rewinder{Config: c, Rewinding: options, cluster: cluster{nodes: options.Nodes}, lease: newRewindLease(c)}
 	defer r.cluster.close()
 	defer r.deletions.close()
 	defer r.writes.close()
@@ -155,8 +159,11 @@ func (r *rewinder) prepare(ctx context.Context) (err error) {
 			return fmt.Errorf("select database %d: %w", *r.DB, err)
 		}
 	}
-	masters := &masters{Config: r.Config}
-	if err := masters.check(ctx, nil); err != nil { // fail before the slow part if a password is missing
+	if err := r.lease.prepare(ctx); err != nil {
+		return err
+	}
+	masters := &masters{Config: r.Config, evict: r.MakeRoom}
+	if r.dialects, err = masters.dialects(ctx); err != nil {
 		return err
 	}
 	if r.From == "" {
@@ -171,20 +178,31 @@ func (r *rewinder) prepare(ctx context.Context) (err error) {
 	if err := r.eachPart(ctx, r.past, r.compare); err != nil {
 		return err
 	}
+	adopted := r.past.adopt(r.placement)
+	r.past.parts = slices.DeleteFunc(r.past.parts, func(p part) bool { return !slices.Contains(adopted, p.group) })
+	if err := r.eachPart(ctx, r.past, r.compare); err != nil {
+		return err
+	}
+	r.past.warn(r.past.warning())
+	if r.outlived.Count > 0 && r.Mode != ModeMissing {
+		r.past.warn(fmt.Sprintf("warning: %d keys stay as they are, such as %s: their former value has expired, but they have got another TTL since",
+			r.outlived.Count, strings.Join(r.outlived.Examples, ", ")))
+	}
 	if r.Mode == ModeExact {
 		if err := r.step("listing the keys that were created since", func(m *meter) error { return r.findNew(ctx, m) }); err != nil {
 			return err
 		}
 	}
 	r.result.Warnings = r.past.warnings
-	return cmp.Or(masters.check(ctx, r.need()), r.checkDisks(ctx))
+	return cmp.Or(masters.check(ctx, r.need()), masters.checkWritable(ctx, r.writes.total, r.deletions.total), r.checkDisks(ctx))
 }
 
-// need returns the cost of all changes.
+// need returns the cost of the changes when they need the most memory.
 func (r *rewinder) need() usage {
 	need := usage{}
-	need.add(r.deletions.total)
-	need.add(r.writes.total)
+	if need.add(r.writes.total); r.MakeRoom {
+		need.add(r.deletions.total)
+	}
 	return need
 }
 
@@ -210,101 +228,4 @@ func (r *rewinder) checkDisks(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// apply records the start in the journal, and makes the changes.
-func (r *rewinder) apply(ctx context.Context) error {
-	source := "to " + r.past.name
-	if r.From != "" {
-		source = fmt.Sprintf("from %.80s", r.past.name)
-	}
-	before, err := r.processes(ctx)
-	if err != nil {
-		return withOutcome(err, "nothing was changed")
-	}
-	var begun admin.RewindBegun
-	if err := r.retry(ctx, &begun, "CODIS.REWIND", "BEGIN", fmt.Sprintf("%s: keys to create %d, overwrite %d, delete %d",
-		source, r.result.Create.Count, r.result.Overwrite.Count, r.result.Delete.Count)); err != nil && !unsupported(err) {
-		return withOutcome(err, "nothing was changed")
-	}
-	if begun.At != 0 {
-		undo := []string{"codis", "rewind", "--to", topology.FormatTime(begun.At)}
-		if r.Match != "" {
-			undo = append(undo, "--match", r.Match)
-		}
-		if r.DB != nil {
-			undo = append(undo, "--db", fmt.Sprint(*r.DB))
-		}
-		r.result.Undo = usertext.Shell(append(undo, "--exact")...)
-		r.reportf("Writing the keys. The state before is that of %s.", topology.FormatTime(begun.At))
-	}
-	masters, checked, room := &masters{Config: r.Config}, time.Time{}, usage{}
-	remaining := r.need()
-	planned, done, skipped := r.result.Changes(), int64(0), int64(0)
-	err = r.step("writing the keys", func(m *meter) error {
-		m.planned.Store(planned)
-		write := func(b batch) error {
-			// Clients write too, so check the memory again whenever the part that was checked last is used up.
-			if time.Since(checked) > time.Second || !room.covers(b.Usage) {
-				room, checked = b.Usage.atLeast(checkEvery, remaining), time.Now()
-				if err := masters.check(ctx, room); err != nil {
-					return err
-				}
-			}
-			room.subtract(b.Usage)
-			remaining.subtract(b.Usage)
-			existing, err := r.cluster.write(ctx, b)
-			if err == nil {
-				done, skipped = m.keys.Add(int64(b.Keys)), skipped+existing
-			}
-			return err
-		}
-		if err := r.deletions.each(write); err != nil {
-			return err
-		}
-		return r.writes.each(write)
-	})
-	r.result.Create.Count, r.result.Unchanged = r.result.Create.Count-skipped, r.result.Unchanged+skipped
-	if err == nil {
-		if err = r.checkProcesses(ctx, before); err == nil {
-			return nil
-		}
-	}
-	if ctx.Err() != nil {
-		err = fmt.Errorf("interrupted: %w", context.Cause(ctx))
-	}
-	outcome := fmt.Sprintf("the rewind may be incomplete: %d of %d changes were acknowledged; to finish it, run the command again", done, planned)
-	if r.From == "" {
-		outcome += " with --to " + r.past.name
-	}
-	if r.result.Undo != "" {
-		outcome += "; to undo it, run: " + r.result.Undo
-	}
-	return fmt.Errorf("%v; %s", err, outcome)
-}
-
-// processes returns the run ID of each group's master.
-func (r *rewinder) processes(ctx context.Context) (map[admin.GroupID]string, error) {
-	var groups []admin.Group
-	err := r.retry(ctx, &groups, "CODIS.GROUPS")
-	ids := map[admin.GroupID]string{}
-	for _, g := range groups {
-		for _, server := range g.Servers {
-			if server.Addr == g.Master {
-				ids[g.ID] = server.RunID
-			}
-		}
-	}
-	return ids, err
-}
-
-// checkProcesses returns an error if a group has another master than before, which may lack acknowledged writes.
-func (r *rewinder) checkProcesses(ctx context.Context, before map[admin.GroupID]string) error {
-	now, err := r.processes(ctx)
-	for id, runID := range before {
-		if now[id] != "" && now[id] != runID {
-			return fmt.Errorf("the master of group %d has changed or restarted during the rewind", id)
-		}
-	}
-	return err
 }

@@ -19,6 +19,8 @@ type batch struct {
 	DB, Keys  int
 	Exchanges []exchange
 	Usage     usage
+	// IsBig is set if the batch has one key, whose pieces are sent outside a transaction.
+	IsBig bool
 }
 
 // exchange holds requests that are sent together.

@@ -36,9 +36,8 @@ func (c Config) eachPart(ctx context.Context, p *past, read func(ctx context.Con
 				})
 			})
 			if err == nil {
-				if failures = nil; o.warning != "" {
-					p.warnings = append(p.warnings, o.warning)
-				}
+				failures = nil
+				p.warn(o.warning)
 				break
 			} else if loaded || ctx.Err() != nil {
 				return err

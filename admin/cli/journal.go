@@ -14,6 +14,9 @@ func (s *session) printJournal(j admin.Journal) error {
 	if j.From != nil {
 		notes[1] += ", and codis rewind can go back to " + timestamp(*j.From)
 	}
+	for _, gap := range j.Gaps {
+		notes = append(notes, fmt.Sprintf("it cannot reach %s to %s, because of %s", timestamp(gap.From), timestamp(gap.Until), gap.Reason))
+	}
 	for _, g := range j.Groups {
 		name := fmt.Sprint(g.Group)
 		if g.Removed {
@@ -21,7 +24,9 @@ func (s *session) printJournal(j admin.Journal) error {
 		}
 		if g.From == nil {
 			groups = append(groups, []string{name, "", "", "", ""})
-			notes = append(notes, fmt.Sprintf("group %d has no journal: that needs managed servers with Redis 7 or later, or Valkey, on reachable nodes", g.Group))
+			if !g.Removed {
+				notes = append(notes, fmt.Sprintf("group %d has no journal: that needs managed servers with Redis 7 or later, or Valkey, on reachable nodes", g.Group))
+			}
 			continue
 		}
 		groups = append(groups, []string{name, timestamp(*g.From), timestamp(*g.Until), fmt.Sprint(len(g.Gaps)), size(&g.Bytes)})

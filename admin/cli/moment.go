@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"codis/raftstore/topology"
 )
 
 const timeSyntax = "RFC 3339, local time such as '2026-03-01 14:02' or 14:02:10, Unix seconds, or an age such as 10m"
@@ -21,6 +23,9 @@ func parseMoment(text string, now time.Time) (time.Time, error) {
 		seconds, _ := strconv.ParseInt(m[1], 10, 64)
 		nanoseconds, _ := strconv.ParseInt((m[2] + m[3] + "000000000")[:9], 10, 64)
 		return time.Unix(seconds, nanoseconds), nil
+	}
+	if topology.MayBeMonths(text) {
+		return time.Time{}, usagef("the unit of %q is ambiguous; write minutes as 10m, and months as days, such as 30d", text)
 	}
 	if age, ok := parseAge(strings.TrimSuffix(strings.TrimPrefix(strings.ToLower(text), "-"), " ago")); ok {
 		return now.Add(-age).Truncate(time.Millisecond), nil

@@ -25,6 +25,9 @@ func TestParseMoment(t *testing.T) {
 			}
 		}
 	}
+	if at, err := parseMoment("1M ago", now); err == nil || !strings.Contains(err.Error(), "ambiguous") {
+		t.Errorf("1M: got %v, %v", at, err)
+	}
 	for _, text := range []string{"", "10", "10ms", "1 month", "03/01/2026", "2026-02-30", "25:00", "2026-03-01 14:02 PST", "999999d", "20260301"} {
 		if at, err := parseMoment(text, now); err == nil || !strings.Contains(err.Error(), "RFC 3339") {
 			t.Errorf("%q: got %v, %v", text, at, err)

@@ -32,6 +32,7 @@ func rewindCommand(connection []ucli.Flag) *ucli.Command {
 			&ucli.BoolFlag{Name: "missing", DisableDefaultText: true, Usage: "Create the keys that are missing, and change no existing key (the default)"},
 			&ucli.BoolFlag{Name: "replace", DisableDefaultText: true, Usage: "Also overwrite the keys that have changed since"},
 			&ucli.BoolFlag{Name: "exact", DisableDefaultText: true, Usage: "Also overwrite changed keys, and delete those that were created since"},
+			&ucli.BoolFlag{Name: "make-room", DisableDefaultText: true, Usage: "Let a full cache evict other keys; with --exact, delete the newer keys first"},
 			&ucli.BoolFlag{Name: "yes", Usage: "Make the changes without asking"},
 			&ucli.BoolFlag{Name: "dry-run", Usage: "Show the changes without making them"},
 			&ucli.StringFlag{Name: "redis-server", Usage: "With --from, load the files into the server `FILE` on this machine instead of on a node"},
@@ -92,7 +93,7 @@ func (s *session) rewinding(args []string, c *backup.Config) (r backup.Rewinding
 			}
 		}
 	}
-	r.From, r.Match, r.Mode = given["from"], given["match"], backup.ModeMissing
+	r.From, r.Match, r.Mode, r.MakeRoom = given["from"], given["match"], backup.ModeMissing, s.c.Bool("make-room")
 	modes := 0
 	for _, mode := range []backup.Mode{backup.ModeMissing, backup.ModeReplace, backup.ModeExact} {
 		if s.c.Bool(string(mode)) {

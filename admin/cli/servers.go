@@ -110,6 +110,7 @@ func (s *session) submitAndFollow(op *admin.Operation, args []string) error {
 	if _, err := s.queryJSON(op, args, &p); err != nil {
 		return err
 	}
+	s.warnOf(p)
 	return s.follow(func(f admin.Fleet) (bool, error) {
 		if p.Task != nil {
 			return taskEnded(f, *p.Task)
@@ -123,6 +124,12 @@ func (s *session) submitAndFollow(op *admin.Operation, args []string) error {
 		}
 		return f.Machines[at].Drained, nil
 	})
+}
+
+func (s *session) warnOf(p admin.Planned) {
+	for _, note := range p.Notes {
+		s.progress("warning: " + toCLISyntax(note))
+	}
 }
 
 func taskEnded(f admin.Fleet, id uint64) (bool, error) {
@@ -179,6 +186,7 @@ func (s *session) follow(ended func(admin.Fleet) (bool, error)) error {
 }
 
 func (s *session) printPlanned(p admin.Planned) error {
+	s.warnOf(p)
 	switch {
 	case !s.c.Bool("dry-run"):
 		return s.printLines("OK", "codis servers shows the progress, and codis server wait waits for the end")

@@ -90,9 +90,12 @@ func (v View) hostProblems() (list []warning.Problem) {
 
 func (v View) serverProblems(m topology.ManagedServer) (list []warning.Problem) {
 	if problem := cmp.Or(v.Status(m).Error, v.Status(m).Rejected); problem != "" && problem != v.Reports[m.Node].Problem {
+		remedy := warning.Advise("its node retries automatically; if this persists, see the log in servers/%s on that machine", m.ID)
+		if v.Status(m).Lost {
+			remedy = warning.Advise("check that the machine's disks are mounted; if the data is gone, the leader replaces the server once its group has a master")
+		}
 		list = append(list, warning.Problem{Level: warning.LevelDegraded, Code: "server-failed", Subject: warning.Server(m.Addr), Group: m.Group,
-			Cause:  fmt.Sprintf("server %s on node %s: %s", m.Addr, m.Node, problem),
-			Remedy: warning.Advise("its node retries automatically; if this persists, see the log in servers/%s on that machine", m.ID)})
+			Cause: fmt.Sprintf("server %s on node %s: %s", m.Addr, m.Node, problem), Remedy: remedy})
 	}
 	if _, checked := v.Reports[m.Node].Servers[m.ID]; checked && v.runsElsewhere(m) && v.Health[m.Addr].State.Alive() {
 		list = append(list, warning.Problem{Level: warning.LevelDegraded, Code: "node-cloned", Subject: warning.Node(m.Node), Group: m.Group,

@@ -43,7 +43,7 @@ func (n *Node) startFleet(context.Context, *config.Ports) error {
 		Node: n.store.ID(), Dir: n.Config.Dir, Executable: n.Config.Servers.Executable, Bind: bind, Host: host,
 		Capacity: n.Config.Servers.Count, Port: n.Config.Servers.Port, TLS: n.Config.TLS.Files,
 		State: n.leasedState, Launcher: n.platform.Launcher,
-		Inspect: n.journal.Load().Inspect, Preserve: n.journal.Load().Preserve,
+		Inspect: n.journal.Load().Inspect, Preserve: n.journal.Load().Preserve, Amend: n.journal.Load().Amend, Journaled: n.journal.Load().Has,
 		MayStop: fleet.MayStop, Changed: n.store.RenewNow, Logger: n.log,
 	}
 	servers, err := supervisor.New(cfg)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"codis/migrate/probe"
@@ -13,7 +14,11 @@ import (
 )
 
 // reliefEvery is the minimum interval between two attempts to replace a group's unfit master, each of which pauses its clients.
-const reliefEvery = 30 * time.Second
+// urgentReliefEvery replaces it for a master that rejects all writes.
+const (
+	reliefEvery       = 30 * time.Second
+	urgentReliefEvery = 3 * time.Second
+)
 
 // Relief describes how a group can replace an unfit master.
 type Relief struct {
@@ -49,10 +54,15 @@ func ReliefOf(s *topology.State, g topology.Group, seen map[string]probe.Health,
 
 // checkRelief returns an error unless a replica would be a better master than an unfit one.
 func checkRelief(master, replica probe.Health, now time.Time) error {
+	if master.CannotPersist { // a slow master is better than one that rejects all writes
+		replica.Troubles = slices.DeleteFunc(slices.Clone(replica.Troubles), func(t probe.Trouble) bool {
+			return t.Code == probe.TroubleDiskSlow || t.Code == probe.TroubleStalls || t.Code == probe.TroubleCrashes || t.Code == probe.TroubleSave
+		})
+	}
 	switch why := replica.Unfit(); {
 	case why != "":
 		return errors.New(why)
-	case replica.OnProbation(now) && !master.CannotPersist: // anything is better than a master that rejects all writes
+	case replica.OnProbation(now) && !master.CannotPersist:
 		return errors.New("it was unfit itself a short time ago")
 	case !replica.LinkUp || replica.LagBytes > maxSwitchoverLag:
 		return errors.New("it is not in sync")
@@ -95,9 +105,12 @@ func (d *decision) onlyStalled() bool {
 
 // relieve plans a switchover away from an unfit master.
 func (d *decision) relieve() {
-	why := d.master.Unfit()
+	why, every := d.master.Unfit(), reliefEvery
+	if d.master.CannotPersist {
+		every = urgentReliefEvery
+	}
 	if why == "" || d.master.RunID != d.recorded.RunID || !d.master.State.Alive() && d.master.Contact != probe.ContactAccepted ||
-		d.master.State == probe.StateBusy || d.o.now.Sub(d.o.relievedAt) < reliefEvery {
+		d.master.State == probe.StateBusy || d.o.now.Sub(d.o.relievedAt) < every {
 		return
 	}
 	if r := ReliefOf(d.s, d.g, d.o.seen, d.o.now); r.Automatic {

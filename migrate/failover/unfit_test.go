@@ -35,6 +35,7 @@ func TestUnfitMasterIsRelievedOnlyByABetterReplica(t *testing.T) {
 		{"an external group by default", "auto-switchover managed", func(_, _ *probe.Health) {}, false},
 		{"failover no", "failover no", func(_, _ *probe.Health) {}, false},
 		{"a replica that is just as sick", "auto-switchover all", func(_, r *probe.Health) { r.Troubles = slow }, false},
+		{"a slow replica of a master that rejects writes", "auto-switchover all", func(m, r *probe.Health) { m.CannotPersist, r.Troubles = true, slow }, true},
 		{"a replica that lags", "auto-switchover all", func(_, r *probe.Health) { r.LagBytes = 2 * maxSwitchoverLag }, false},
 		{"a replica with priority 0", "auto-switchover all", func(_, r *probe.Health) { r.Priority = 0 }, false},
 		{"the workload", "auto-switchover all", func(m, _ *probe.Health) { m.Troubles = []probe.Trouble{{Code: probe.TroubleRefusing}} }, false},

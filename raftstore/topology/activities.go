@@ -27,6 +27,8 @@ const (
 	ActivityPromotion
 	// ActivitySitePromotion is a planned promotion of a site.
 	ActivitySitePromotion
+	// ActivityRewind is the part of a rewind that changes keys.
+	ActivityRewind
 )
 
 // exclusions lists, for each activity, those that keep it from starting. A restore may replace an interrupted one, and a scale
@@ -41,6 +43,7 @@ var exclusions = [...]struct {
 	ActivityRestore:       {"a restore cannot start", []Activity{ActivityTask, ActivityRotation}},
 	ActivityRotation:      {"the server password cannot be rotated", []Activity{ActivityRestore}},
 	ActivitySitePromotion: {"a site cannot be promoted", []Activity{ActivityMigration, ActivityRule, ActivityTask, ActivityRestore}},
+	ActivityRewind:        {"a rewind cannot start", []Activity{ActivityRewind}},
 }
 
 // CheckStart returns an error if other work keeps an activity from starting.
@@ -74,6 +77,8 @@ type Work struct {
 	Group int
 	// WaitingFor lists what the state shows to be in its way. The leader may know more.
 	WaitingFor []string
+	// Until is when a rewind's lease ends, in Unix milliseconds. A killed rewind stays listed afterwards.
+	Until int64
 	// hint says how to await or end it.
 	hint string
 	// job is the ID of a migration or rule job.
@@ -104,6 +109,9 @@ func (s *State) Running() (list []Work) {
 	}
 	if s.Rotations.Servers.Running() {
 		list = append(list, Work{Activity: ActivityRotation, Name: "a rotation of " + SecretServers.Title(), hint: "retry when CODIS.SECRETS shows that it has finished"})
+	}
+	if r := s.Journal.Rewind; r != nil {
+		list = append(list, Work{Activity: ActivityRewind, Name: "a rewind by " + r.Who, Until: r.Until, hint: "CODIS.HISTORY shows what it does; retry when it has finished"})
 	}
 	var behind []string
 	for _, id := range slices.Sorted(maps.Keys(s.Groups)) {

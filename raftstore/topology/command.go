@@ -148,7 +148,7 @@ var decoders = tableOf(
 	bodyOf[PromotionBegin](), bodyOf[PromotionDone](), bodyOf[PromotionAbandon](), bodyOf[ForkMeasured](), bodyOf[ForkBounded](), bodyOf[GroupNote](),
 	bodyOf[LayoutSet](), bodyOf[ManagedAdd](), bodyOf[ManagedAdvance](), bodyOf[ManagedGroupDel](), bodyOf[ManagedMove](), bodyOf[NodeReset](),
 	bodyOf[ReplicaDiverged](), bodyOf[GroupRollback](), bodyOf[GroupIdentity](),
-	bodyOf[JournalPurge](), bodyOf[RewindNote](), bodyOf[FlushNote](),
+	bodyOf[JournalPurge](), bodyOf[JournalHold](), bodyOf[RewindNote](), bodyOf[RewindRenew](), bodyOf[FlushNote](),
 	bodyOf[BackupDone](), bodyOf[RestoreDone](), bodyOf[RotationBegin](), bodyOf[RotationAdvance](),
 	bodyOf[SiteNote](), bodyOf[SiteStandby](), bodyOf[SitePromote](), bodyOf[MasterAdopt](), bodyOf[Supersede](), bodyOf[FormerState](), bodyOf[SlotsConfirm](), bodyOf[SlotsRevert](), bodyOf[JobSkipStandby](),
 	bodyOf[JobCreate](), bodyOf[JobSetState](), bodyOf[JobLimit](), bodyOf[JobForce](), bodyOf[JobReport](),

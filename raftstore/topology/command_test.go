@@ -17,7 +17,7 @@ func bodies() []Body {
 	return []Body{
 		ClusterInit{ClusterID: "c1", Node: node, Format: StateFormat}, NodeJoin{Node: node}, NodeAnnounce{Node: node},
 		Supersede{Server: "127.0.0.1:7001", Epoch: 2 * RecoveryGap}, FormerState{Cluster: "c0", Epoch: 9, Fingerprints: map[string]string{"user u": "f"}},
-		SiteNote{Site: "west", Unreachable: true}, JournalPurge{}, RewindNote{Text: "t"}, FlushNote{At: 1, DB: new(2), Repeats: 3},
+		SiteNote{Site: "west", Unreachable: true}, JournalPurge{}, JournalHold{At: 1}, RewindNote{Text: "t", ID: "r", Previewed: 1, Undo: 2}, RewindRenew{ID: "r", Done: true}, FlushNote{At: 1, DB: new(2), Repeats: 3},
 		NodeRemove{ID: "n1"}, NodeSetVoter{ID: "n1", Voter: true, Reason: "r"}, FormatRaise{Format: StateFormat},
 		AffinitiesSet{Affinities: []Affinity{{Kind: AffinityScript, Keys: []KeyPrefix{{DB: 1, Prefix: "q:"}}, Scripts: []string{"f"}, Reach: []string{"q"}, Separator: ":"}}},
 		LayoutSet{Layout: Layout{Replicas: 1, Password: "p", Task: Task{Places: []Place{{Group: 1, Node: "n1"}}, ID: 1, Kind: TaskScale, State: JobRunning, Add: []int{1}}}, Note: "n"},

@@ -21,6 +21,11 @@ type Journal struct {
 	// Past undoes the changes of slots and rules after the time Since, in Unix milliseconds. It is ordered by time.
 	Past  []Former `json:"past,omitempty"`
 	Since int64    `json:"since,omitempty"`
+	// Holds is ordered by Hold.Since.
+	Holds []Hold `json:"holds,omitempty"`
+	// Rewind is the last rewind, unless it has ended. Rewound is the last epoch at which one was running.
+	Rewind  *Rewind `json:"rewind,omitempty"`
+	Rewound uint64  `json:"rewound,omitempty"`
 }
 
 // Former holds the owners of slots and the rules that one change has replaced.
@@ -164,6 +169,43 @@ func (s *State) At(at int64) *State {
 	return then
 }
 
+// Tenures returns the first and last time at which each group has owned slots, by label, as far as the journal reaches back. Times are in
+// Unix milliseconds.
+func (s *State) Tenures(now int64) map[string][2]int64 {
+	tenures, until := map[string][2]int64{}, now
+	var owners [SlotCount]FormerSlots
+	counts := map[FormerSlots]int{}
+	assign := func(slot, group int, created uint64) {
+		counts[owners[slot]]--
+		owners[slot] = FormerSlots{SlotRange{Group: group}, created}
+		counts[owners[slot]]++
+	}
+	note := func(from int64) {
+		for owner, slots := range counts {
+			if then := (State{ClusterID: s.ClusterID, Groups: map[int]Group{owner.Group: {Created: owner.Created}}}); slots > 0 && owner.Group != 0 {
+				label := then.Label(owner.Group)
+				tenures[label] = [2]int64{from, max(until, tenures[label][1])}
+			}
+		}
+		until = from
+	}
+	for i, slot := range s.Slots {
+		assign(i, slot.Group, s.Groups[slot.Group].Created)
+	}
+	for _, f := range slices.Backward(s.Journal.Past) {
+		if f.Slots != nil {
+			note(f.At)
+		}
+		for _, r := range f.Slots {
+			for i := r.Start; i <= r.End; i++ {
+				assign(i, r.Group, r.Created)
+			}
+		}
+	}
+	note(s.Journal.Since)
+	return tenures
+}
+
 func (s *State) checkJournal(bad func(string, ...any)) {
 	for _, f := range s.Journal.Past {
 		if slices.ContainsFunc(f.Slots, func(r FormerSlots) bool { return r.Start < 0 || r.End >= SlotCount }) {
@@ -199,19 +241,9 @@ func (JournalPurge) since() Format          { return JournalFormat }
 func (JournalPurge) describe(*State) string { return "the journal is purged" }
 
 func (JournalPurge) apply(s *State, _ Command, index uint64) *Error {
-	s.Journal.Purged = index
+	s.Journal.Purged, s.Journal.Holds = index, nil
 	return nil
 }
-
-// RewindNote records the start of a rewind in the history.
-type RewindNote struct {
-	Text string `json:"text"`
-}
-
-func (RewindNote) typeName() string                     { return "rewind-note" }
-func (RewindNote) since() Format                        { return JournalFormat }
-func (b RewindNote) describe(*State) string             { return "rewind " + b.Text }
-func (RewindNote) apply(*State, Command, uint64) *Error { return nil }
 
 // Limits on the flushes in the history.
 const (
@@ -248,7 +280,8 @@ func (b FlushNote) describe(s *State) string {
 	return fmt.Sprintf("%s; to restore the keys, run: codis rewind --to %s%s --missing", text, FormatTime(b.At), option)
 }
 
-func (FlushNote) apply(s *State, c Command, _ uint64) *Error {
+func (b FlushNote) apply(s *State, c Command, _ uint64) *Error {
+	s.holdJournal(b.At, c.At)
 	var all, own []int
 	for i, change := range s.History {
 		if !strings.HasPrefix(change.What, "FLUSH") {

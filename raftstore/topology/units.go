@@ -14,7 +14,7 @@ import (
 // SizeUnits and DurationUnits name the valid units in error messages.
 const (
 	SizeUnits     = "such as 4096, 64kb, 8gb or 1tb; KiB, MiB, GiB and TiB also work"
-	DurationUnits = "such as 500ms, 30s, 5m, 12h or 7d"
+	DurationUnits = "such as 500ms, 30s, 5m, 12h or 7d (write months as days)"
 )
 
 var (
@@ -42,8 +42,17 @@ func NormalSize(text string) string {
 	return formatBytes(int64(size))
 }
 
-// NormalDuration converts a duration such as 7d, 2w or 1D12H to a form that time.ParseDuration accepts. It returns other text unchanged.
+var monthsText = regexp.MustCompile(`^[-+\s]*[\d.]+\s*M(\s|$|[\d.]+\s*[wdhWDH])`)
+
+// MayBeMonths reports whether a duration starts with the unit M, which some programs read as months and others as minutes.
+func MayBeMonths(text string) bool { return monthsText.MatchString(text) }
+
+// NormalDuration converts a duration such as 7d, 2w or 1D12H to a form that time.ParseDuration accepts. It returns other text unchanged,
+// including a duration such as 1M, which could be months.
 func NormalDuration(text string) string {
+	if MayBeMonths(text) {
+		return text
+	}
 	lower := strings.ReplaceAll(strings.ToLower(text), " ", "")
 	if m := dayText.FindStringSubmatch(lower); m != nil {
 		days, _ := strconv.ParseFloat(m[1], 64)

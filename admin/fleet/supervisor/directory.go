@@ -25,7 +25,8 @@ const (
 	// lockFile is locked before the server starts, and the server inherits the lock as descriptor 3.
 	lockFile = "lock"
 	// releaseFile holds the Release that last loaded the data.
-	releaseFile = "release"
+	releaseFile  = "release"
+	manifestFile = "appendonlydir/appendonly.aof.manifest"
 	// formerFile holds the group and address that a removed server had.
 	formerFile = "former"
 
@@ -63,7 +64,7 @@ func (d directory) write(name, text string) error {
 // lacksData reports whether a server would certainly start empty.
 func (d directory) lacksData() bool {
 	absent := func(name string) bool { _, err := os.Stat(d.path(name)); return errors.Is(err, os.ErrNotExist) }
-	return absent("appendonlydir/appendonly.aof.manifest") && absent("appendonly.aof")
+	return absent(manifestFile) && absent("appendonly.aof")
 }
 
 func (d directory) locked() bool {
@@ -119,6 +120,9 @@ func (d directory) rotateLog() (size int64) {
 	}
 	return info.Size()
 }
+
+// LogTail quotes the end of the log of the server whose directory is at path.
+func LogTail(path string) string { return directory(path).logTail() }
 
 func (d directory) logTail() string {
 	f, err := os.Open(d.path(logFile))

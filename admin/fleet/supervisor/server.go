@@ -64,7 +64,7 @@ func (v *server) check(ctx context.Context) (busy bool) {
 	}
 	defer func() { v.Symptoms = v.signs.reported() }()
 	v.PID, v.running, v.Release = pid, running, Release(v.dir.read(releaseFile))
-	v.Lost = !running && m.Phase != topology.ServerNew && v.dir.lacksData() && (!v.inspects(s) || v.dir.read(confFile) == "")
+	v.Lost = !running && m.Phase != topology.ServerNew && v.dir.lacksData() && !v.startsWithoutData(s, current, m)
 	if pid > 0 && v.addr == "" {
 		v.addr = v.dir.address()
 	}
@@ -173,14 +173,30 @@ func (v *server) inspects(s *topology.State) bool {
 	return v.cfg.Inspect != nil && s.Format >= topology.JournalFormat
 }
 
+// startsWithoutData reports whether a server whose files are missing is started as a damaged copy, rather than replaced. That restores
+// them from the journal, and ends its replicas' wait for a master that may have newer data.
+func (v *server) startsWithoutData(s *topology.State, current bool, m topology.ManagedServer) bool {
+	g := s.Groups[m.Group]
+	isAwaited := current && g.Master == m.Addr && len(g.Local().Servers) > 1
+	return v.inspects(s) && (v.dir.read(confFile) != "" || v.cfg.Journaled != nil && v.cfg.Journaled(v.id) || isAwaited)
+}
+
 // inspect checks the server's files, and adds the description of their end to its config file.
-func (v *server) inspect(s *topology.State, m topology.ManagedServer, conf string) (string, error) {
+func (v *server) inspect(s *topology.State, m topology.ManagedServer, release Release, conf string) (string, error) {
 	if !v.inspects(s) || m.Phase == topology.ServerNew {
 		return conf, nil
 	}
 	tail, err := v.cfg.Inspect(m, v.failedLoads == 1)
 	if err != nil {
 		return "", fmt.Errorf("check its files: %w", err)
+	}
+	if v.cfg.Amend != nil {
+		if err := v.cfg.Amend(m, release); err != nil && tail.Damage == "" { // a full disk must not keep the server down
+			tail.Damage = fmt.Sprintf("it may lose hash fields with a TTL, because its AOF cannot be amended: %.80v", err)
+		}
+	}
+	if release.HasTimestamps() && v.dir.read(manifestFile) != "" { // Inspect has trimmed a torn end, so another one is damage
+		conf += "aof-load-truncated no\n"
 	}
 	// Repaired files look intact, so remember the damage until the server has been written to.
 	if last := position.ParseTail(v.dir.settings()[position.TailSetting]); last != nil && last.Damage != "" && last.Progress() == tail.Progress() && last.Partial == tail.Partial {
@@ -196,7 +212,7 @@ func (v *server) start(ctx context.Context, s *topology.State, m topology.Manage
 	if err != nil {
 		return err
 	}
-	if v.exit, err = v.dir.start(v.cfg.launcher(), binary.Path, func() (string, error) { return v.inspect(s, m, conf) }); err != nil {
+	if v.exit, err = v.dir.start(v.cfg.launcher(), binary.Path, func() (string, error) { return v.inspect(s, m, binary.Release, conf) }); err != nil {
 		return err
 	}
 	v.running, v.applied, v.passwords = true, committedConfig(s), passwordStamp(s)

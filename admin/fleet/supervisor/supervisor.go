@@ -56,8 +56,11 @@ type Config struct {
 	MayStop func(context.Context, *topology.State, topology.ManagedServer) error
 	// Inspect checks and repairs the files of a server that is about to start, and describes their end. It reads them completely if
 	// thorough is set. Preserve links a server's files into the journal. Both may be nil.
-	Inspect  func(m topology.ManagedServer, thorough bool) (position.Tail, error)
-	Preserve func(topology.ManagedServer)
+	Inspect func(m topology.ManagedServer, thorough bool) (position.Tail, error)
+	// Amend then changes the files that a release would misread, and Journaled reports whether Inspect can restore all of a server's files.
+	Amend     func(m topology.ManagedServer, r Release) error
+	Journaled func(id string) bool
+	Preserve  func(topology.ManagedServer)
 	// Changed is called when the report has changed. It must not block.
 	Changed func()
 	Logger  *slog.Logger

@@ -1,5 +1,5 @@
 // Package aof reads the append-only files of Redis and Valkey without a server: their manifest, the state of their base file, and
-// their commands. It does not decode RDB values, and changes no data file. Packages journal and scratch call it.
+// their commands. It does not decode RDB values, and changes no data file in place. Packages journal and scratch call it.
 package aof
 
 import (

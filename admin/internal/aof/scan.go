@@ -147,3 +147,26 @@ func findBackward(path string, pattern []byte, visit func(offset int64) bool) er
 	}
 	return err
 }
+
+// annotation returns the timestamp annotation for a Unix time.
+func annotation(second int64) string { return "#TS:" + strconv.FormatInt(second, 10) + "\r\n" }
+
+// Whole returns the length of a file without its torn end. A wrong length can make a command swallow the rest of the file, which looks
+// the same to Redis, so Whole returns ErrCorrupt if that end contains a complete heartbeat.
+func Whole(path string) (length int64, err error) {
+	parsed, hidden := int64(0), false
+	length, err = Scan(path, 0, func(c *Command) bool { parsed = c.End; return true })
+	if !errors.Is(err, ErrTorn) {
+		return length, err
+	}
+	err = findBackward(path, []byte(heartbeatStart), func(offset int64) bool {
+		if offset > parsed {
+			_, _ = Scan(path, offset, func(*Command) bool { hidden = true; return false }) // a torn heartbeat is skipped
+		}
+		return offset > parsed && !hidden
+	})
+	if hidden {
+		return length, ErrCorrupt
+	}
+	return length, err
+}

@@ -84,7 +84,7 @@ func (l Log) advance(t *position.Tail, c *Command) {
 	switch h := l.heartbeat(c); {
 	case h != nil:
 		*t = position.Tail{Heartbeat: h, Bytes: int64(len(c.Raw))}
-	case !c.Is("SELECT") && !c.Is("MULTI") && !c.Is("EXEC"):
+	case !c.Is("SELECT") && !c.Is("MULTI") && !c.Is("EXEC") && !c.Is("DEBUG"):
 		t.Writes, t.Bytes, t.Sum = t.Writes+1, t.Bytes+int64(len(c.Raw)), crc32.Update(t.Sum, crc32.IEEETable, c.Raw)
 	}
 }

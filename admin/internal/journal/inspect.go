@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"codis/admin/fleet/supervisor"
 	"codis/admin/internal/aof"
 	"codis/migrate/position"
 	"codis/migrate/rdb"
@@ -21,8 +23,13 @@ import (
 // the files, unless thorough is set or it finds damage. Damaged files become a kept copy, and the server keeps the part before the
 // damage.
 func (s *Store) Inspect(m topology.ManagedServer, thorough bool) (position.Tail, error) {
+	removeLeftovers(s.serverDir(m.ID), math.MaxInt64, nil)
 	f := s.openFiles(m)
 	tail, bad := f.check(thorough)
+	if bad == nil && thorough {
+		_ = writeManifest(f.dir, f.names) // it may have damage that only the server rejects; a full disk must not keep the server down
+		bad = f.findGarbledCommand()
+	}
 	if bad == nil {
 		if f.restored {
 			tail.Damage = "its AOF was missing, and was restored from the journal"
@@ -158,14 +165,53 @@ func (f *files) check(thorough bool) (position.Tail, *damage) {
 	case end.File < len(f.earlier):
 		f.earlier = nil // the journal is damaged, but the server does not need it
 		return f.check(thorough)
-	case errors.Is(err, aof.ErrTorn) && file == len(f.names)-1:
+	case errors.Is(err, aof.ErrTorn) && file == len(f.names)-1 && aof.ReadHeader(f.path(file)).Snapshot:
 		f.torn = end.Offset
+	case errors.Is(err, aof.ErrTorn) && file == len(f.names)-1:
+		if f.torn, err = aof.Whole(f.path(file)); err != nil {
+			return tail, f.damageAt(file, f.torn, err)
+		}
+		if f.torn != end.Offset && !thorough {
+			return f.check(true)
+		}
 	case !thorough: // a value may have looked like a heartbeat
 		return f.check(true)
 	default:
 		return tail, f.damageAt(file, end.Offset, err)
 	}
 	return tail, nil
+}
+
+// findGarbledCommand returns the command that the server has logged as unknown, if it occurs only once. Otherwise the server probably
+// lacks a module, or is too old.
+func (f *files) findGarbledCommand() *damage {
+	const unknown = "Unknown command '"
+	log := supervisor.LogTail(f.dir)
+	if !strings.Contains(log, unknown) {
+		return nil
+	}
+	var found []*damage
+	modules := map[string]bool{"": true}
+	for i := range f.names {
+		start := int64(0)
+		_, _ = aof.Scan(f.path(i), 0, func(c *aof.Command) bool { // it fails for a snapshot, and check has passed the others
+			name := string(c.Args[0])
+			module := strings.ToLower(name[:max(0, strings.IndexByte(name, '.'))])
+			if !strings.Contains(log, unknown+name+"'") {
+				modules[module] = true
+			} else if modules[module] || len(module) < 2 {
+				found = append(found, f.damageAt(i, start, fmt.Errorf("it has the unknown command %q", name)))
+			}
+			if !c.Open {
+				start = c.End
+			}
+			return len(found) < 2
+		})
+	}
+	if len(found) != 1 {
+		return nil
+	}
+	return found[0]
 }
 
 // checkFile checks that a file exists and, unless the server was still writing to it, that it is complete.
@@ -209,8 +255,7 @@ func (f *files) reached() position.Progress {
 	return tail.Progress()
 }
 
-// trim removes the zeros at the end of the last file, which Redis cannot load, and saves the torn part beside the file's link in the
-// journal. Redis itself removes an incomplete command, because it reads from the start and so cannot mistake a value for one.
+// trim removes the zeros or the incomplete command at the end of the last file, and saves them beside the file's link in the journal.
 func (f *files) trim(s *Store) error {
 	last := len(f.names) - 1
 	size, padded, err := aof.Length(f.path(last))
@@ -221,6 +266,9 @@ func (f *files) trim(s *Store) error {
 		saved := filepath.Join(f.segment, fmt.Sprintf("%s.from-%d", filepath.Base(f.names[last]), f.torn))
 		err := copyPart(f.path(last), saved, f.torn, sizeOf(f.path(last))) // a full disk must not keep the server down
 		s.cfg.Logger.Warn("trimming the torn end of an AOF", "file", f.path(last), "offset", f.torn, "saved", saved, "error", err)
+	}
+	if f.torn >= 0 && !aof.ReadHeader(f.path(last)).Snapshot { // only the server can read a file with a snapshot from its start
+		return os.Truncate(f.path(last), f.torn)
 	}
 	if padded {
 		return os.Truncate(f.path(last), size)
@@ -269,6 +317,13 @@ func copyPart(from, to string, start, end int64) error {
 		_, err = io.Copy(w, io.NewSectionReader(f, start, end-start))
 		return err
 	})
+}
+
+// Has reports whether the journal has the current files of a server.
+func (s *Store) Has(server string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.live[server] != nil
 }
 
 // Contains reports whether a running server of this node has all the writes of another server's AOF. It returns ErrNotFound for a

@@ -150,6 +150,9 @@ func (s *Store) List() (list []Copy) {
 	return append(list, s.leftovers()...)
 }
 
+// FormerServer is the Reason of a Copy that never expires.
+const FormerServer = "it is the directory of a former managed server"
+
 // leftovers returns the server directories that no managed server uses. They never expire.
 func (s *Store) leftovers() (list []Copy) {
 	state, current := s.cfg.State()
@@ -164,7 +167,7 @@ func (s *Store) leftovers() (list []Copy) {
 		}
 		group, addr := supervisor.Former(path)
 		list = append(list, Copy{ID: id, Node: s.cfg.Node, Group: group, Server: addr, At: info.ModTime().UnixMilli(), Bytes: sizeOf(path), Format: "aof", Path: path,
-			Reason: "it is the directory of a former managed server"})
+			Reason: FormerServer})
 	}
 	return list
 }

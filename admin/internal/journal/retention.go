@@ -22,6 +22,8 @@ const (
 	minAge = 5 * time.Second
 	// maxReserve caps the free space reserved for the Raft log and the servers, which is otherwise a part of the disk.
 	maxReserve = 1 << 30
+	// holdMargin allows for replication lag and clock skew when a held time is near the end of a segment, in milliseconds.
+	holdMargin = 5000
 )
 
 // space describes a node's disk and what may be deleted from it. Sizes are in bytes.
@@ -31,8 +33,8 @@ type space struct {
 	unused int64
 	// live is the size of the files that the servers are using.
 	live int64
-	// history and copies hold the ordinary segments and the unprotected kept copies, oldest first.
-	history, copies []*entry
+	// history, copies and held have the ordinary segments, the unprotected kept copies and the segments with a hold, oldest first.
+	history, copies, held []*entry
 }
 
 // size returns the disk space that deleting the entry frees.
@@ -51,6 +53,11 @@ func (e *entry) ended() time.Time {
 	return time.UnixMilli(e.Until)
 }
 
+// isHeld reports whether the entry is a replaced segment that has the state of one of the given times.
+func (e *entry) isHeld(times []int64) bool {
+	return e.copy == nil && e.Until != 0 && slices.ContainsFunc(times, func(at int64) bool { return e.From-holdMargin <= at && at <= e.Until+holdMargin })
+}
+
 // diskLocked returns only the total and the free size.
 func (s *Store) diskLocked() space {
 	var disk unix.Statfs_t
@@ -65,12 +72,18 @@ func (s *Store) diskLocked() space {
 func (s *Store) spaceLocked(now time.Time) space {
 	p := s.diskLocked()
 	p.unused = p.total/4 - s.reserved
-	if state, current := s.cfg.State(); !current { // a stale topology may have another limit
+	state, current := s.cfg.State()
+	if !current { // a stale topology may have another limit
 		p.unused = max(p.total, state.Settings.Bytes("kept-copy-max-bytes"))
 	} else if limit := state.Settings.Bytes("kept-copy-max-bytes"); limit > 0 {
 		p.unused = limit - s.reserved
 	}
+	held := state.HeldTimes(now.UnixMilli())
 	for _, e := range s.entries {
+		if e.isHeld(held) { // it does not count against kept-copy-max-bytes
+			p.held = append(p.held, e)
+			continue
+		}
 		switch p.unused -= e.size(); {
 		case e.copy != nil && now.Sub(e.ended()) > protectedAge:
 			p.copies = append(p.copies, e)
@@ -81,7 +94,7 @@ func (s *Store) spaceLocked(now time.Time) space {
 	for _, e := range s.live {
 		p.live += sizeOf(e.dir)
 	}
-	for _, list := range [][]*entry{p.history, p.copies} {
+	for _, list := range [][]*entry{p.history, p.copies, p.held} {
 		slices.SortStableFunc(list, func(a, b *entry) int { return a.ended().Compare(b.ended()) })
 	}
 	return p
@@ -99,7 +112,8 @@ func forHistory(p space) int64 {
 	return min(p.unused, p.free-min(maxReserve, p.total/4)-2*p.live)
 }
 
-// victims returns the entries to delete so that a copy of the given size fits: ordinary history first, and then the oldest copies.
+// victims returns the entries to delete so that a copy of the given size fits: ordinary history first, then the oldest copies, and held
+// segments only for the disk's reserve.
 func (p *space) victims(size int64) (victims []*entry) {
 	take := func(list []*entry, room func(space) int64) {
 		for _, e := range list {
@@ -110,6 +124,9 @@ func (p *space) victims(size int64) (victims []*entry) {
 	}
 	take(p.history, forHistory)
 	take(p.copies, forCopies)
+	unused := p.unused
+	take(p.held, onDisk)
+	p.unused = unused
 	return victims
 }
 
@@ -145,10 +162,11 @@ func (s *Store) reserve(size int64) (release func(), refusal error) {
 func (s *Store) Prune(now time.Time) {
 	state, current := s.cfg.State()
 	historyAge, copyAge := max(minAge, state.Settings.Duration("journal-max-age")), state.Settings.Duration("kept-copy-max-age")
+	held := state.HeldTimes(now.UnixMilli())
 	err := s.remove(func() []*entry {
 		return slices.DeleteFunc(slices.Clone(s.entries), func(e *entry) bool {
 			age := now.Sub(e.ended())
-			expired := e.copy != nil && age > copyAge || e.copy == nil && e.Until != 0 && (age > historyAge || s.purge.covers(e))
+			expired := e.copy != nil && age > copyAge || e.copy == nil && e.Until != 0 && (age > historyAge && !e.isHeld(held) || s.purge.covers(e))
 			return !expired || !current // a stale topology may have other limits
 		})
 	})

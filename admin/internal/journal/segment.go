@@ -149,6 +149,9 @@ func (s *Store) captureLocked(m topology.ManagedServer) (*entry, error) {
 	if err := create(e.dir, func(to string) error { return e.save(dir, to) }); err != nil {
 		return nil, err
 	}
+	if s.purge.At != 0 && !s.purge.covers(e) {
+		removeLeftovers(dir, s.purge.At+1, names)
+	}
 	s.entries = append(s.entries, e)
 	s.replaceLocked(m.ID, e)
 	return e, nil

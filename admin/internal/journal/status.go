@@ -3,6 +3,7 @@ package journal
 import (
 	"cmp"
 	"maps"
+	"math"
 	"path/filepath"
 	"slices"
 	"time"
@@ -15,6 +16,8 @@ type Status struct {
 	Node string `json:"node"`
 	// Copies is the number of kept copies, without the directories of former servers.
 	Copies int `json:"copies,omitempty"`
+	// CopyBytes is their size.
+	CopyBytes int64 `json:"copy_bytes,omitempty"`
 	// Bytes is the size of the ordinary history, without the files that the servers are using.
 	Bytes int64 `json:"bytes,omitempty"`
 	// Free is the disk space that the servers could use, including Bytes.
@@ -26,7 +29,9 @@ type Status struct {
 	// From is the time since which the node has files of each of its current servers, or 0.
 	From int64 `json:"from,omitempty"`
 	// Shortened is the start of the journal if the node has deleted history of less than half of journal-max-age; otherwise 0.
-	Shortened int64     `json:"shortened,omitempty"`
+	Shortened int64 `json:"shortened,omitempty"`
+	// Needed estimates the disk space that a journal of journal-max-age needs. It is set together with Shortened.
+	Needed    int64     `json:"needed,omitempty"`
 	Stretches []Stretch `json:"stretches,omitempty"`
 }
 
@@ -57,23 +62,26 @@ func (s *Store) Survey(now time.Time) *Status {
 	}
 	for _, e := range s.entries {
 		if e.copy != nil {
-			st.Copies++
+			st.Copies, st.CopyBytes = st.Copies+1, st.CopyBytes+e.size()
 		} else if st.Bytes += e.Bytes; s.purge.covers(e) {
 			st.Purged = 0
 		}
 	}
 	st.Free = max(0, onDisk(s.diskLocked())+st.Bytes)
-	recent := func(at int64, age time.Duration) bool { return now.Sub(time.UnixMilli(at)) < age }
-	seen := map[string]bool{}
+	needed := 0.0
+	for id := range s.live {
+		first, bytes := s.unprunedLocked(id)
+		age := now.Sub(time.UnixMilli(first.From))
+		st.From, needed = max(st.From, first.From), needed+float64(bytes)*float64(maxAge)/float64(max(age, time.Second))
+		if first.Number > 1 && age < maxAge/2 && now.Sub(time.UnixMilli(s.purge.At)) >= maxAge {
+			st.Shortened = max(st.Shortened, first.From)
+		}
+	}
+	if st.Shortened != 0 {
+		st.Needed = int64(min(needed, math.MaxInt64/2))
+	}
 	for _, chain := range s.chainsLocked() {
 		first, last := chain[0], chain[len(chain)-1]
-		if !seen[first.Server] && s.live[first.Server] != nil {
-			st.From = max(st.From, first.From)
-			if first.Number > 1 && recent(first.From, maxAge/2) && !recent(s.purge.At, maxAge) {
-				st.Shortened = max(st.Shortened, first.From)
-			}
-		}
-		seen[first.Server] = true
 		r := Stretch{Group: last.Group, Label: last.Label, From: first.start(), Until: last.lastWrite(), Gap: first.Gap}
 		if m, _ := state.Fleet.Server(last.Server); s.live[m.ID] == last && state.Groups[m.Group].Master == m.Addr {
 			r.Until = now.UnixMilli()
@@ -95,6 +103,20 @@ func (s *Store) Survey(now time.Time) *Status {
 		st.Stretches = append(st.Stretches, r)
 	}
 	return st
+}
+
+// unprunedLocked returns the oldest of a server's segments after which none has been deleted, and the size of all of those.
+func (s *Store) unprunedLocked(server string) (first *entry, bytes int64) {
+	numbered := map[int]*entry{}
+	for _, e := range s.entries {
+		if e.Server == server {
+			numbered[e.Number] = e
+		}
+	}
+	for first, bytes = s.live[server], sizeOf(s.live[server].dir); numbered[first.Number-1] != nil; bytes += first.Bytes {
+		first = numbered[first.Number-1]
+	}
+	return first, bytes
 }
 
 // chainsLocked returns the segments as sequences without a gap, ordered by server and age.

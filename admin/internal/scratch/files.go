@@ -40,17 +40,27 @@ func FilesIn(dir string) (Files, error) {
 			return Files{}, fmt.Errorf("%s is damaged: %w", filepath.Join(dir, name), err)
 		}
 	}
-	length, _, err := aof.Length(filepath.Join(dir, names[len(names)-1]))
-	return Files{Dir: dir, Names: names, Length: length}, err
+	last := filepath.Join(dir, names[len(names)-1])
+	length, _, err := aof.Length(last)
+	if err == nil && !aof.ReadHeader(last).Snapshot {
+		length, err = aof.Whole(last)
+	}
+	if err != nil {
+		return Files{}, fmt.Errorf("%s is damaged: %w", last, err)
+	}
+	return Files{Dir: dir, Names: names, Length: length}, nil
 }
 
 func (f Files) isAOF() bool { return len(f.Names) > 0 && f.Names[0] != snapshotFile }
 
 func (f Files) settings() string {
-	if f.isAOF() {
-		return ""
+	switch {
+	case !f.isAOF():
+		return "appendonly no\n"
+	case len(f.Names) > 1: // otherwise damage could pass for a torn end
+		return "aof-load-truncated no\n"
 	}
-	return "appendonly no\n"
+	return ""
 }
 
 // memory estimates the memory that a server needs for the files.
@@ -61,17 +71,33 @@ func (f Files) memory() int64 {
 	return aof.ReadHeader(filepath.Join(f.Dir, f.Names[0])).Memory + f.Length
 }
 
-// copyTo puts the files into a server's directory. Only the last file of an AOF is copied, because the server changes no other.
-func (f Files) copyTo(dir string) error {
+func (f Files) paths() (paths []string) {
+	for _, name := range f.Names {
+		paths = append(paths, filepath.Join(f.Dir, name))
+	}
+	return paths
+}
+
+// copyTo puts the files into a server's directory. Unless the server would misread them, only the last file of an AOF is copied, because the
+// server changes no other.
+func (f Files) copyTo(dir string, replay aof.Replay) error {
 	if err := os.MkdirAll(filepath.Join(dir, aof.Directory), 0o700); err != nil {
 		return err
 	}
-	for i, name := range f.Names {
-		from, to := filepath.Join(f.Dir, name), filepath.Join(dir, name)
-		var err error
-		if i == len(f.Names)-1 && f.isAOF() {
-			err = copyStart(from, to, f.Length)
-		} else if os.Link(from, to) != nil { // another file system, or another user's file
+	misreads := replay.Misreads(f.paths())
+	for i, from := range f.paths() {
+		to, isLast := filepath.Join(dir, f.Names[i]), i == len(f.Names)-1 && f.isAOF()
+		length, _, err := aof.Length(from)
+		if isLast {
+			length = f.Length
+		}
+		switch {
+		case err != nil:
+		case misreads && !aof.ReadHeader(from).Snapshot:
+			err = create(to, func(w io.Writer) error { return replay.Amend(w, from, length) })
+		case isLast:
+			err = create(to, func(w io.Writer) error { return copyStart(w, from, length) })
+		case os.Link(from, to) != nil: // another file system, or another user's file
 			err = os.Symlink(from, to)
 		}
 		if err != nil {
@@ -90,16 +116,20 @@ func (f Files) removeFrom(dir string) {
 	}
 }
 
-func copyStart(from, to string, length int64) error {
+func create(path string, write func(io.Writer) error) error {
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	return errors.Join(write(f), f.Close())
+}
+
+func copyStart(to io.Writer, from string, length int64) error {
 	source, err := os.Open(from)
 	if err != nil {
 		return err
 	}
 	defer source.Close()
-	target, err := os.OpenFile(to, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = io.CopyN(target, source, length)
-	return errors.Join(err, target.Close())
+	_, err = io.CopyN(to, source, length)
+	return err
 }

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"codis/admin/fleet/supervisor"
+	"codis/admin/internal/aof"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
 	"codis/router/bytesize"
@@ -172,7 +173,11 @@ func (h *Host) run(ctx context.Context, j *job, r Request, find func() (Files, e
 	if room := h.cfg.Room(); files.Length > room {
 		return fmt.Errorf("a temporary server needs %s of disk space, and the machine has %s to spare", bytesize.Format(files.Length), bytesize.Format(max(0, room)))
 	}
-	if err := files.copyTo(h.cfg.Dir); err != nil {
+	binary, err := supervisor.FindBinary(ctx, h.cfg.Servers.Executable)
+	if err != nil {
+		return err
+	}
+	if err := files.copyTo(h.cfg.Dir, aof.ReplayOf(string(binary.Release))); err != nil {
 		return err
 	}
 	addr, err := h.freeAddr(cluster)

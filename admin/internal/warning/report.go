@@ -10,6 +10,7 @@ import (
 	"codis/admin/internal/journal"
 	"codis/admin/internal/operation"
 	"codis/migrate/probe"
+	"codis/router/bytesize"
 )
 
 // NodeReport holds the problems that only a node itself can see. It sends them to the leader with each lease renewal.
@@ -108,7 +109,8 @@ func (c *collector) journal(id string, j journal.Status) {
 			Remedy: Advise("free disk space; the node's directories servers, journal and kept must be on one file system with hard links")})
 	case j.Shortened != 0:
 		c.add(Problem{Level: LevelNotice, Code: "journal-short", Subject: Node(id),
-			Cause:  fmt.Sprintf("the journal of node %s reaches back only to %s, although journal-max-age is %v", id, time.UnixMilli(j.Shortened).UTC().Format(time.RFC3339), maxAge),
-			Remedy: Advise("free disk space, raise kept-copy-max-bytes, or lower journal-max-age; CODIS.JOURNAL shows what each group has")})
+			Cause: fmt.Sprintf("the journal of node %s reaches back only to %s, although journal-max-age is %v", id, time.UnixMilli(j.Shortened).UTC().Format(time.RFC3339), maxAge),
+			Remedy: Advise("at the current rate of writes, that age needs about %s for kept-copy-max-bytes, which is a quarter of the disk by default; add disk space, or lower journal-max-age",
+				bytesize.Format(j.Needed))})
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -72,9 +73,11 @@ func startWorkload(t *testing.T, addr string, random *rand.Rand) *workload {
 func damage(t *testing.T, v server, random *rand.Rand) string {
 	paths := v.files("")
 	path := paths[random.IntN(len(paths))]
-	text, kind := resptest.ReadFile(t, path), []string{"truncated", "torn", "zero-filled", "zero-padded", "empty", "missing", "all missing"}[random.IntN(7)]
+	text, kind := resptest.ReadFile(t, path), []string{"truncated", "torn", "zero-filled", "zero-padded", "empty", "missing", "all missing", "flipped"}[min(7, random.IntN(11))]
 	at := random.IntN(len(text) + 1)
 	switch kind {
+	case "flipped":
+		kind = flip(path, text, random)
 	case "truncated":
 		text = text[:at]
 	case "torn":
@@ -90,10 +93,25 @@ func damage(t *testing.T, v server, random *rand.Rand) string {
 	case "all missing":
 		nodetest.Must(t, os.RemoveAll(filepath.Dir(path)))
 	}
-	if !strings.Contains(kind, "missing") {
+	if !strings.HasSuffix(kind, "missing") {
 		nodetest.Must(t, os.WriteFile(path, text, 0o600))
 	}
 	return fmt.Sprintf("%s of group %d: %s is %s", v.Role, v.Group, filepath.Base(path), kind)
+}
+
+// flip changes one bit anywhere in a snapshot or manifest, or in the syntax of an AOF. Nothing can detect a change of an argument.
+func flip(path string, text []byte, random *rand.Rand) string {
+	places := [][]int{{0, len(text)}}
+	if strings.HasSuffix(path, ".aof") {
+		places = regexp.MustCompile(`(?m)^(\*\d+\r\n\$\d+\r\n[A-Z]{5,}|[*$]\d+)\r\n`).FindAllIndex(text, -1)
+	}
+	if len(text) == 0 || places == nil {
+		return "intact"
+	}
+	place := places[random.IntN(len(places))]
+	at := place[0] + random.IntN(place[1]-place[0])
+	text[at] ^= 1 << random.IntN(8)
+	return fmt.Sprintf("flipped at %d in %q", at, text[max(0, at-10):min(len(text), at+10)])
 }
 
 // lengths returns the lengths of the lists at an address, and checks their content.

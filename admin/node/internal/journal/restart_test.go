@@ -1,6 +1,7 @@
 package journal_test
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -41,6 +42,22 @@ var restarts = map[string]restart{
 		text := []byte(nodetest.ReadFile(c.T, master.files("base")[0]))
 		clear(text[4096:8192])
 		nodetest.Must(c.T, os.WriteFile(master.files("base")[0], text, 0o600))
+	}},
+	"length that swallows the file": {keys: 1001, kept: 1, replicaWins: true, cut: func(c *cluster, master, replica server) {
+		c.do("SET", "long", strings.Repeat("v", 100_000))
+		c.garble(master, replica, "$100000", "$900000")
+	}},
+	"garbled command": {keys: 1001, kept: 1, replicaWins: true, cut: func(c *cluster, master, replica server) {
+		c.do("HSET", "hash", "f", "v")
+		c.garble(master, replica, "HSET\r\n$4\r\nhash", "HSEU\r\n$4\r\nhash")
+	}},
+	"missing directory": {keys: 1000, replicaWins: true, cut: func(c *cluster, master, _ server) {
+		c.powerOff()
+		nodetest.Must(c.T, os.RemoveAll(master.dir))
+	}},
+	"missing directory and journal": {keys: 1000, replicaWins: true, cut: func(c *cluster, master, _ server) {
+		c.powerOff()
+		nodetest.Must(c.T, errors.Join(os.RemoveAll(master.dir), os.RemoveAll(filepath.Join(c.Nodes[master.node].Dir, "journal"))))
 	}},
 	"damaged master and stale replica": {keys: 1000, kept: 1, replicaWins: true, rollback: true, cut: func(c *cluster, master, replica server) {
 		c.rewrite(master)
@@ -104,6 +121,14 @@ var restarts = map[string]restart{
 		path := master.files("incr")[0]
 		nodetest.Must(c.T, os.Truncate(path, int64(len(nodetest.ReadFile(c.T, path))-3)))
 	}},
+}
+
+// garble cuts the power after the next heartbeat, and changes a text in the master's last file.
+func (c *cluster) garble(master, replica server, old, replacement string) {
+	c.quiesce(master, replica)
+	c.powerOff()
+	path := master.files("incr")[0]
+	nodetest.Must(c.T, os.WriteFile(path, []byte(strings.Replace(nodetest.ReadFile(c.T, path), old, replacement, 1)), 0o600))
 }
 
 // TestRestartNeedsNoOperator runs the restarts one after another, each with the files that the previous one has left.
@@ -225,5 +250,5 @@ func TestLostWritesLeaveAGap(t *testing.T) {
 		c.rewind("--dry-run", "--to", nearest[1])
 	}
 	nodetest.WantText(t, c.Run("journal"), "files were damaged")
-	c.Refuses("rewind --from "+nodetest.KeptCopies(t, c.addr)[0].ID, "cannot load the files, which may be damaged")
+	c.Refuses("rewind --from "+nodetest.KeptCopies(t, c.addr)[0].ID, "is damaged", "nothing was changed")
 }

@@ -45,6 +45,12 @@ func TestDeletedDataStaysUntilPurged(t *testing.T) {
 	c.API().Expect(200, "GET /journal", "")
 
 	deleteSecret("second-secret")
+	c.Direct(servers[0].Addr, "SET", "expired", "expired-secret", "PX", "1")
+	for _, v := range servers { // as a power cut during a rewrite leaves them
+		for _, name := range []string{"temp-rewriteaof-1.aof", "appendonlydir/appendonly.aof.77.base.rdb"} {
+			nodetest.Must(t, os.WriteFile(filepath.Join(v.dir, name), []byte("leftover-secret"), 0o600))
+		}
+	}
 	down := c.Nodes[servers[1].node]
 	down.Kill()
 	c.addr = c.Nodes[servers[0].node].Addr
@@ -83,7 +89,7 @@ func TestGapsAndShortWindowsAreReported(t *testing.T) {
 		t.Error("a new cluster's journal counts as short")
 	}
 	c.Run("config set kept-copy-max-bytes 1")
-	nodetest.AwaitWarning(t, c.addr, "journal-short", "node "+master.node)
+	nodetest.AwaitWarning(t, c.addr, "journal-short", "node "+master.node, "that age needs about")
 	if g := c.journal().Groups[0]; g.Bytes != 0 || len(g.Gaps) != 0 {
 		t.Errorf("got %+v", g)
 	}

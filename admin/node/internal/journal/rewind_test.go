@@ -23,7 +23,8 @@ import (
 // moment returns a time after all writes so far and before all later ones.
 func (c *cluster) moment() string {
 	var begun struct{ At int64 }
-	nodetest.Must(c.T, json.Unmarshal(c.do("CODIS.JSON", "CODIS.REWIND", "BEGIN", "test").Str, &begun))
+	nodetest.Must(c.T, json.Unmarshal(c.do("CODIS.JSON", "CODIS.REWIND", "BEGIN", "test", "ID", "test", "PREVIEWED", "999999").Str, &begun))
+	c.do("CODIS.REWIND", "RENEW", "test", "DONE")
 	return topology.FormatTime(begun.At)
 }
 
@@ -227,4 +228,10 @@ func TestRewindRefillsAnAlmostFullCache(t *testing.T) {
 	if got := c.do("DBSIZE").Int; got != keys {
 		t.Errorf("got %d of %d keys", got, keys)
 	}
+
+	c.Run(fmt.Sprint("server config set maxmemory ", used*80/100, " --force"))
+	c.do("DEL", "{a}7")
+	c.Refuses("rewind --yes --match {a}7 --to "+then, "--make-room", "nothing was changed")
+	c.Run("rewind --yes --make-room --match {a}7 --to " + then)
+	nodetest.WantGet(t, c.addr, "{a}7", "vvvvvvv")
 }

@@ -10,7 +10,7 @@ import { card, table } from "../ui.js";
  *   gaps: {from: number, until: number, reason: string}[]}} Group
  */
 
-/** @type {Resource<{max_age_seconds: number, from: number | null, groups: Group[]}>} */
+/** @type {Resource<{max_age_seconds: number, from: number | null, groups: Group[], gaps: Group["gaps"]}>} */
 export const journal = new Resource("/journal");
 
 /**
@@ -18,9 +18,10 @@ export const journal = new Resource("/journal");
  * @param {string | null} group Null for all groups.
  */
 export function journalWindow(group) {
-  const { max_age_seconds: maxAge = 0, from = null, groups = [] } = journal.value ?? {};
+  const { max_age_seconds: maxAge = 0, from = null, groups = [], gaps = [] } = journal.value ?? {};
   const rows = groups.filter((g) => group === null || String(g.group) === group);
-  const reach = from === null ? "The journal does not cover the whole cluster at any time." : `codis rewind can restore keys to any second since ${when(from)}.`;
+  const reach = from === null ? "The journal does not cover the whole cluster at any time." : `codis rewind can restore keys to any second since ${when(from)}${
+    gaps.map((gap) => `, except from ${when(gap.from)} to ${when(gap.until)}`).join("")}.`;
   return rows.some((g) => g.from !== null) && card({
     title: "Journal", note: `${reach} ${maxAge > 0 ? `History is kept for ${span(maxAge)}.` : "No history is kept."}`,
   }, table({ caption: "Journal", rows, id: null, columns }));

@@ -1,0 +1,92 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"strconv"
+
+	"codis/migrate/fence"
+	"codis/migrate/pipeline"
+	"codis/migrate/redis"
+	"codis/router/resp"
+)
+
+// This file finds the keys that existed at a rewind's time, but have expired since.
+
+// readExpired makes a temporary server a master, and sends the selected keys that it expires to pages until the returned function is
+// called. No command lists such keys, but a master announces each one as it deletes it.
+func (r *rewinder) readExpired(ctx context.Context, t redis.Target, conn *pipeline.Conn, owned func(int, []byte) bool, pages chan<- page) (func(context.Context) error, error) {
+	const end = fence.Prefix + "end"
+	events, err := resp.Dial(ctx, t.Options("", 0, 0))
+	if err != nil {
+		return nil, err
+	}
+	db := "[0-9]*"
+	if r.DB != nil {
+		db = strconv.Itoa(*r.DB)
+	}
+	_, err = events.Pipeline(ctx, []string{"PSUBSCRIBE", "__keyspace@" + db + "__:" + cmp.Or(r.Match, "*")}, []string{"SUBSCRIBE", end})
+	for _, command := range [][]string{{"CONFIG", "SET", "notify-keyspace-events", "Kxg"}, {"REPLICAOF", "NO", "ONE"}} {
+		if err == nil {
+			_, err = conn.One(ctx, command...)
+		}
+	}
+	if err != nil {
+		events.Close()
+		return nil, err
+	}
+	done := make(chan error, 1)
+	go func() { // the returned function waits for it
+		var p page
+		for {
+			event, err := events.Receive(ctx)
+			if err != nil || len(event.Array) != 4 { // a pmessage has four elements
+				pages <- p
+				done <- err
+				return
+			}
+			number, key, _ := bytes.Cut(bytes.TrimPrefix(event.Array[2].Str, []byte("__keyspace@")), []byte("__:"))
+			db, _ := strconv.Atoi(string(number))
+			if name := event.Array[3].Text(); name != "expired" && name != "del" || !owned(db, key) { // del follows a hash's last field
+				continue
+			}
+			if db != p.db || len(p.values) == pageKeys {
+				pages <- p
+				p = page{db: db}
+			}
+			p.values = append(p.values, value{key: bytes.Clone(key), expired: true})
+		}
+	}()
+	return func(ctx context.Context) error {
+		defer events.Close()
+		if _, err := conn.One(ctx, "PUBLISH", end, ""); err != nil {
+			events.Close()
+		}
+		return <-done
+	}, nil
+}
+
+// markEmptyHashes marks the hashes of a page as expired whose fields all are. DUMP returns them until the server has noticed.
+func markEmptyHashes(ctx context.Context, t redis.Target, p page) error {
+	const firstType, lastType = 22, 25 // the RDB types of hashes with field TTLs
+	commands, indexes := [][]string{{"SELECT", strconv.Itoa(p.db)}}, []int(nil)
+	for i, v := range p.values {
+		if !v.isString && len(v.payload) > 0 && v.payload[0] >= firstType && v.payload[0] <= lastType {
+			commands, indexes = append(commands, []string{"HKEYS", string(v.key)}), append(indexes, i)
+		}
+	}
+	if indexes == nil {
+		return nil
+	}
+	conn, err := redis.Dial(ctx, t)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	replies, err := conn.Pipeline(ctx, commands...)
+	for n := 1; n < len(replies); n++ {
+		p.values[indexes[n-1]].expired = replies[n].Err() == nil && len(replies[n].Array) == 0
+	}
+	return err
+}

@@ -1,0 +1,86 @@
+package aof
+
+import (
+	"bufio"
+	"io"
+	"slices"
+	"strings"
+
+	"codis/migrate/redis"
+	"codis/router/resp"
+)
+
+// Redis 7.4 and later compare the TTL of a hash field with the current time even while they load an AOF. If that TTL has passed since,
+// they skip the field's HPERSIST, and restart its HINCRBY from zero, although the field was alive then. Valkey does not.
+
+// Replay is what a server needs to load an AOF with field TTLs correctly.
+type Replay int
+
+const (
+	// Faithful needs nothing.
+	Faithful Replay = iota
+	// RevivesFields needs a distant expiry time before each HPERSIST.
+	RevivesFields
+	// AccessesExpired also accepts a command that makes it ignore TTLs. It exists since Redis 8.4.
+	AccessesExpired
+)
+
+// ReplayOf returns the Replay of a release such as "redis 8.2.1".
+func ReplayOf(release string) Replay {
+	number, isRedis := strings.CutPrefix(release, "redis ")
+	switch v, _ := redis.ParseVersion(number); {
+	case !isRedis || v.Less(redis.Version{Major: 7, Minor: 4}):
+		return Faithful
+	case v.Less(redis.Version{Major: 8, Minor: 4}):
+		return RevivesFields
+	}
+	return AccessesExpired
+}
+
+// distant is an expiry time in the year 2286.
+const distant = "9999999999999"
+
+// Misreads reports whether the server may load one of the files wrongly.
+func (r Replay) Misreads(paths []string) (found bool) {
+	for _, path := range paths {
+		if r != Faithful && !found && !ReadHeader(path).Snapshot {
+			_, _ = Scan(path, 0, func(c *Command) bool { // the server reports damage
+				found = c.Is("HPERSIST") || r == AccessesExpired && c.Is("HPEXPIREAT")
+				return !found
+			})
+		}
+	}
+	return found
+}
+
+// Amend writes the commands in the first length bytes of a file, with those that make the server load them correctly. Its output is
+// also a valid input.
+func (r Replay) Amend(to io.Writer, path string, length int64) error {
+	w, second, revived := bufio.NewWriter(to), int64(0), false
+	allow := func(value string) {
+		if r == AccessesExpired {
+			_, _ = w.Write(resp.AppendCommandStrings(nil, "DEBUG", "SET-ALLOW-ACCESS-EXPIRED", value)) // Flush reports errors
+		}
+	}
+	allow("1")
+	whole, err := Scan(path, 0, func(c *Command) bool {
+		if c.End > length || c.Is("DEBUG") {
+			return c.End < length
+		}
+		if c.Second != second {
+			second = c.Second
+			_, _ = w.WriteString(annotation(second))
+		}
+		if c.Is("HPERSIST") && len(c.Args) > 2 && !revived {
+			_, _ = w.Write(resp.AppendCommand(nil, slices.Concat([][]byte{[]byte("HPEXPIREAT"), c.Args[1], []byte(distant)}, c.Args[2:])...))
+		}
+		revived = c.Is("HPEXPIREAT") && len(c.Args) > 2 && string(c.Args[2]) == distant
+		_, _ = w.Write(c.Raw)
+		return c.End < length
+	})
+	if err != nil && whole < length {
+		return err
+	}
+	allow("0")
+	return w.Flush()
+}
