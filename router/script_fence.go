@@ -2,6 +2,7 @@ package router
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -154,11 +155,20 @@ func (sa *scriptSampler) commandRules(s *session, r *affinity.Request) (rules []
 }
 
 // explainConfined returns the rewrite for a call that the ACL confines as the given server user. After a denial, it reads the key from
-// the server's ACL LOG, and asks for its rule.
-func (sa *scriptSampler) explainConfined(s *session, b *backend, r *affinity.Request, user string) *rewrite {
-	call := keepCall(r, sa.scheduleOf(r, r.Args[1]))
+// the server's ACL LOG, and asks for its rule. The audit is nil if the call cannot hide a denial.
+func (sa *scriptSampler) explainConfined(s *session, b *backend, r *affinity.Request, user string) (*rewrite, *aclAudit) {
+	schedule := sa.scheduleOf(r, r.Args[1])
+	call := keepCall(r, schedule)
+	var audit *aclAudit
+	if !schedule.raises {
+		audit = &aclAudit{user: user, caller: cmp.Or(s.login.account, acl.Unrestricted)}
+	}
 	return &rewrite{finish: func(reply []byte) []byte {
-		if !isKeyDenial(reply) && !isCommandDenial(reply) {
+		switch {
+		case isKeyDenial(reply), isCommandDenial(reply):
+		case audit != nil && audit.denied:
+			reply = []byte(ignoredDenialText)
+		default:
 			return reply
 		}
 		sa.suspectOf(call.id).calls = suspectCalls
@@ -167,13 +177,13 @@ func (sa *scriptSampler) explainConfined(s *session, b *backend, r *affinity.Req
 				return
 			}
 			b.request(resp.AppendCommandStrings(nil, "ACL", "LOG"), func(log []byte) {
-				if key := scripts.DeniedKey(log, user); key != nil && (s.login.account == nil || s.login.account.MayRead(string(key))) {
-					sa.stopped(s, call, [][][]byte{{[]byte("exists"), key}})
+				if d := scripts.LastDenial(log, user); d.IsKey && (s.login.account == nil || s.login.account.MayRead(string(d.Object))) {
+					sa.stopped(s, call, [][][]byte{{[]byte("exists"), d.Object}})
 				}
 			}).setup = true
 		})
 		return fmt.Appendf(nil, "%s (with script-keys check, a call may use only the slot of its keys; the next one gets a rule, or an error that names it)\r\n", bytes.TrimSpace(reply))
-	}}
+	}}, audit
 }
 
 // keyGlobs returns the ACL patterns for a scope, and the names that it includes. Patterns cannot express an exclusion, so those that

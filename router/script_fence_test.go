@@ -147,3 +147,32 @@ func TestStoppedScriptExplainsItself(t *testing.T) {
 		w.wantReply(":1\r\n", "EVALSHA", scripts.SHA([]byte(limiter)), "1", "rate:8", "8")
 	}
 }
+
+func TestPcallHidesNoDenial(t *testing.T) {
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	r, _ := newCluster(t, 2, Config{Loops: 1}, "colocate", "suggest")
+	w := dialWire(t, r)
+	// No rehearsal reaches the branch, because it depends on the call's own write.
+	const body = "redis.call('set', KEYS[1], ARGV[1]) if redis.call('get', KEYS[1]) == 'far' then %s end redis.call('del', KEYS[1]) return 1"
+	w.wantPart("lib", "FUNCTION LOAD", "#!lua name=lib\nredis.register_function('f', function(KEYS, ARGV) "+fmt.Sprintf(body, "redis.pcall('set', 'ban', 1)")+" end)")
+	for _, protocol := range []string{"2", "3"} {
+		w.do("HELLO", protocol)
+		for _, call := range [][]string{{"FCALL", "f"}, {"EVAL", fmt.Sprintf(body, "pcall(_G.redis.call, 'keys', 'b*')")}} {
+			for range 3 {
+				w.wantReply(":1\r\n", call[0], call[1], "1", "k", "near")
+				if got := w.do(call[0], call[1], "1", "k", "far"); !strings.HasPrefix(got, ignoredDenialText) {
+					t.Fatalf("%s: got %q", call[0], got)
+				}
+				w.do("MULTI")
+				w.do(call[0], call[1], "1", "k", "far")
+				w.do(call[0], call[1], "1", "k", "near")
+				if got := w.do("EXEC"); !strings.HasPrefix(got, "*2\r\n"+ignoredDenialText) || !strings.HasSuffix(got, "\r\n:1\r\n") {
+					t.Fatalf("%s in a transaction: got %q", call[0], got)
+				}
+			}
+		}
+	}
+	w.wantPart("OK", "SET far:1 one")
+	w.wantReply(bulk("one"), "EVAL", "local ok, r = pcall(_G.redis.call, 'get', ARGV[1]) return ok and r or 'miss'", "0", "far:1")
+}

@@ -35,6 +35,8 @@ type scriptPlan struct {
 	login [][]byte
 	// rewrite is non-nil if the command or its reply must be changed.
 	rewrite *rewrite
+	// audit, if not nil, must get its replies before rewrite does.
+	audit *aclAudit
 	// sampled is set if rewrite is a sample, which is not taken again when a transaction has had to wait.
 	sampled bool
 }
@@ -60,6 +62,9 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 		l.enter(q, slot)
 	}
 	l.enterScript(q, r)
+	if plan.audit != nil {
+		b.request(aclLogFrame, plan.audit.start).setup = true
+	}
 	if plan.login != nil {
 		b.request(plan.login[0], func([]byte) {})
 		b.request(plan.login[1], func([]byte) {}).matches = isAuthReply
@@ -69,7 +74,14 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 		b.request(appendLogout(nil, b), func(reply []byte) { checkLogout(b, reply) }).matches = isAuthReply
 		b.sendInternal(pingFrame)
 	}
-	if w := plan.rewrite; w != nil {
+	if w, audit := plan.rewrite, plan.audit; audit != nil {
+		var held []byte
+		q.then = func(_ *loop, _ *request, reply []byte) { held = bytes.Clone(reply) }
+		b.request(aclLogFrame, func(log []byte) {
+			audit.end(log)
+			l.complete(q, w.finish(held))
+		}).setup = true
+	} else if w != nil {
 		q.then = func(l *loop, q *request, reply []byte) { l.complete(q, w.finish(reply)) }
 	}
 	if s.tracking != nil {
@@ -98,9 +110,9 @@ func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *a
 	if !ready {
 		return false, taken
 	}
-	switch plan.login = g.login(s, r, role, user); {
+	switch plan.login, plan.audit = g.login(s, r, role, user), nil; {
 	case role.confined && checks:
-		plan.rewrite = sampler.explainConfined(s, b, r, user)
+		plan.rewrite, plan.audit = sampler.explainConfined(s, b, r, user)
 	case role.confined:
 		plan.rewrite = &rewrite{finish: explainDenial}
 	case !checks && !plan.sampled:

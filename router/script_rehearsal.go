@@ -118,7 +118,7 @@ func (sa *scriptSampler) needsRehearsal(r *affinity.Request, schedule *sampleSch
 	}
 	known := sa.suspects[scriptID(r)]
 	switch {
-	case isSample, len(r.Keys) == 0, sa.needsACL(r, schedule) && !schedule.raises:
+	case isSample, len(r.Keys) == 0:
 		return true
 	case known == nil:
 		return false

@@ -36,6 +36,9 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 			continue
 		}
 		use(c.db, k)
+		if c.audit != nil {
+			dst = edits.audit(dst, k, c.audit.start)
+		}
 		for _, step := range c.login {
 			dst, edits.hidden = append(dst, step...), append(edits.hidden, k+len(edits.hidden))
 		}
@@ -51,6 +54,9 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 			dst = append(appendLogout(dst, b), pingFrame...)
 			edits.hidden, edits.logouts = append(edits.hidden, at, at+1), append(edits.logouts, at)
 		}
+		if c.audit != nil {
+			dst = edits.audit(dst, k+1, c.audit.end)
+		}
 	}
 	use(b.key.db(), len(commands))
 	return append(dst, execFrame...), edits
@@ -64,6 +70,18 @@ type replyEdits struct {
 	hidden []int
 	// logouts lists those among them that are the AUTH after a script.
 	logouts []int
+	// audits has the readers of those among them that are an ACL LOG.
+	audits map[int]func(reply []byte)
+}
+
+// audit appends an ACL LOG after the given number of the client's commands.
+func (e *replyEdits) audit(dst []byte, written int, read func(reply []byte)) []byte {
+	if e.audits == nil {
+		e.audits = map[int]func([]byte){}
+	}
+	at := written + len(e.hidden)
+	e.audits[at], e.hidden = read, append(e.hidden, at)
+	return append(dst, aclLogFrame...)
 }
 
 // complete reports whether a reply to EXEC has an element for each AUTH. Otherwise it has absorbed the next replies of the connection.
@@ -92,6 +110,14 @@ func (e replyEdits) apply(reply []byte, b *backend) []byte {
 	count, at, ok := resp.ArrayLen(reply)
 	if !ok || count < 0 {
 		return reply
+	}
+	for i, rest := 0, reply[at:]; e.audits != nil && i < count; i++ {
+		var element resp.ReplyScanner
+		n, _ := element.Next(rest)
+		if read := e.audits[i]; read != nil {
+			read(rest[:n])
+		}
+		rest = rest[n:]
 	}
 	dst := resp.AppendArray(nil, count-len(e.hidden))
 	for i := 0; at < len(reply); i++ {

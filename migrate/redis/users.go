@@ -8,8 +8,9 @@ import (
 	"codis/migrate/fence"
 )
 
-// monitoringCommands are the commands that inspect a server without accessing its data.
-var monitoringCommands = []string{"info", "config", "config|get", "client", "client|list", "slowlog", "slowlog|get", "latency", "latency|latest", "role", "command", "null"}
+// monitoringCommands are the commands that inspect a server without accessing its data, or that open a connection.
+var monitoringCommands = []string{"info", "config", "config|get", "client", "client|list", "slowlog", "slowlog|get", "latency", "latency|latest", "role", "command", "null",
+	"auth", "hello"}
 
 // Users parses CLIENT LIST output and returns the address and last command of each client that may access data. It excludes
 // replicas, Sentinels, monitoring tools and the cluster's own connections.

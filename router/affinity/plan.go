@@ -120,6 +120,9 @@ func Options(s *topology.State, p *topology.Placement, d Demand) (options []Opti
 	if add(exact); exact == nil && pl.mayBeNarrow() {
 		add(pl.prefixOption(d.Keys, family))
 	}
+	if hasDatabase(family) && !hasDatabase(pl.Family) { // other requests have widened it
+		add(pl.prefixOption(pl.Family, pl.Family))
+	}
 	if !urgent {
 		add(pl.prefixOption(family, family))
 	}
@@ -247,9 +250,12 @@ func (pl planning) declines(deleted, rule topology.Rule) bool {
 	})
 }
 
-// sameFamily reports whether two automatic rules serve requests that differ only in an ID or name.
+// sameFamily reports whether two automatic rules serve requests that differ only in an ID or name. Keys without a common prefix
+// must also have the same command.
 func sameFamily(a, b topology.Rule) bool {
-	return *a.DB == *b.DB && slices.ContainsFunc(a.Auto.Family, func(p string) bool { return !isExact(p) && slices.Contains(b.Auto.Family, p) })
+	return *a.DB == *b.DB && slices.ContainsFunc(a.Auto.Family, func(p string) bool {
+		return !isExact(p) && slices.Contains(b.Auto.Family, p) && (p != "" || a.Auto.Command == b.Auto.Command)
+	})
 }
 
 // familyOf returns the family of an automatic rule, or nil for an operator's.

@@ -48,7 +48,7 @@ func (c *collector) suggestions() {
 			p.Remedy = Advise("wait for each command's job to finish").Or("if the application needs this", one.Args...)
 		case one.Split != nil:
 			p.Remedy = Advise("change the cluster or the application").Or("if these transactions must be atomic, and their keys fit on one server", one.Args...).
-				Or("if they need no atomicity", one.Split)
+				Or("if no transaction on these keys needs atomicity", one.Split)
 		default:
 			p.Remedy = Advise("change the cluster or the application").Or("if the application needs this", one.Args...)
 		}

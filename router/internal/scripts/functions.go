@@ -1,7 +1,9 @@
 package scripts
 
 import (
+	"bytes"
 	"fmt"
+	"strconv"
 
 	"codis/router/resp"
 )
@@ -45,17 +47,29 @@ func (l Libraries) Script(function string) []byte {
 	return fmt.Appendf(nil, functionScript, body, function) // a function's name has only letters, digits and underscores
 }
 
-// DeniedKey returns the key that a user was last denied according to the reply to ACL LOG, or nil if that denial was not for a key.
-func DeniedKey(reply []byte, user string) []byte {
+// Denial is an entry of ACL LOG. The zero value is none.
+type Denial struct {
+	// Object is a key if IsKey is set, and otherwise a command or channel.
+	Object []byte
+	IsKey  bool
+	count  int64
+	age    float64
+}
+
+// LastDenial returns a user's latest entry in the reply to ACL LOG.
+func LastDenial(reply []byte, user string) Denial {
 	log, _, _ := resp.ParseReply(append([]byte(nil), reply...))
 	for _, entry := range log.Array {
-		if field(entry, "username").Text() != user {
-			continue
+		if field(entry, "username").Text() == user {
+			age, _ := strconv.ParseFloat(field(entry, "age-seconds").Text(), 64)
+			return Denial{field(entry, "object").Str, field(entry, "reason").Text() == "key", field(entry, "count").Int, age}
 		}
-		if field(entry, "reason").Text() == "key" {
-			return field(entry, "object").Str
-		}
-		break
 	}
-	return nil
+	return Denial{}
+}
+
+// Follows reports whether there has been a denial since an earlier call of LastDenial. A repeat updates its entry, or replaces one that is
+// a minute old.
+func (d Denial) Follows(earlier Denial) bool {
+	return d.count > 0 && (!bytes.Equal(d.Object, earlier.Object) || d.count != earlier.count || d.age < earlier.age)
 }

@@ -86,8 +86,15 @@ func NewProbe(script []byte, compiled Compiled, known *command.Catalog) *Probe {
 func NewRehearsal(script []byte, known *command.Catalog) *Probe {
 	_, body := cutShebang(script) // its flags would keep the server from running the script read-only
 	p := &Probe{script: bytes.Clone(script), readOnly: true}
+	if Escapes(body) {
+		body = append([]byte(shadowedGlobals), body...)
+	}
 	return p.wrap("", body, "server", rehearsal+" "+p.reporter(body, known))
 }
+
+// shadowedGlobals gives the wrapped API to code that reaches it through _G or loadstring.
+const shadowedGlobals = `local _G = setmetatable({redis = redis, server = server}, {__index = _G}) local loadstring = function(code) ` +
+	`local f, failure = loadstring('local redis, server = ... return function(...) ' .. code .. '\nend') return f and f(redis, server), failure end `
 
 // RehearsalEnded reports whether the unwrapped reply to a rehearsal shows that it has reached its limit of commands.
 func RehearsalEnded(reply []byte) bool {

@@ -313,6 +313,20 @@ func TestAutomaticRulesAreBounded(t *testing.T) {
 	}
 }
 
+func TestKeysWithoutAPrefixBlockNoOthers(t *testing.T) {
+	a := newAuto(t, 1, 2)
+	a.fill("other:", 3000, "v")
+	a.want("CODIS.CONFIG SET colocate-max-rules 4")
+	for i := range 5 {
+		id := fmt.Sprintf("%08x-7d44-4f5a-9c1e-%012x", 0x9e3779b9*uint32(i+1), i)
+		a.want(fmt.Sprintf("MULTI; HINCRBY %s:a a 1; RPUSH %[1]s:b x; EXEC", id), []string{"1 1", "CROSSSLOT"}[i/4])
+	}
+	a.want("RPUSH work3 x; RPOPLPUSH work3 work4", "x")
+	for i := range 3 {
+		a.want("EVAL return(redis.call('incrby','invoice:'..redis.call('incr',KEYS[1]),7)) 1 nextid; GET nextid", fmt.Sprint(i+1))
+	}
+}
+
 func TestOperatorOverridesAutomaticRules(t *testing.T) {
 	a := newAuto(t, 1, 2)
 	a.fill("q:", 100, "v")

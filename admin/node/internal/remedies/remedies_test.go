@@ -65,7 +65,7 @@ var remedyCases = []remedyCase{
 	{"job-paused", "no longer wanted", jobPaused},
 	{"cross-slot", "needs this", crossSlotTraffic},
 	{"cross-slot", "must be atomic", transactionTooLargeForARule},
-	{"cross-slot", "need no atomicity", transactionTooLargeForARule},
+	{"cross-slot", "needs atomicity", transactionTooLargeForARule},
 	{"script-keys", "needs this", scriptWithUndeclaredKeys},
 	{"colocation-full", "", ruleOutgrowsItsServer},
 	{"colocation-full", "need no atomicity", ruleOutgrowsItsServer},

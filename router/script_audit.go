@@ -1,0 +1,35 @@
+package router
+
+import (
+	"bytes"
+	"slices"
+
+	"codis/router/acl"
+	"codis/router/internal/scripts"
+	"codis/router/resp"
+)
+
+// aclLogFrame requests enough entries that other connections cannot displace a call's own.
+var aclLogFrame = resp.AppendCommandStrings(nil, "ACL", "LOG", "4")
+
+// ignoredDenialText starts the reply to a call that has caught a denial.
+const ignoredDenialText = "-CROSSSLOT the script has used a key outside its slot and ignored the error, so its result is wrong; its other writes remain"
+
+// aclAudit detects that a confined call has hidden a denial with pcall, from the server's ACL LOG before and after it (COMMANDS N8).
+type aclAudit struct {
+	user   string
+	caller *acl.User
+	before scripts.Denial
+	// denied is the result.
+	denied bool
+}
+
+func (a *aclAudit) start(log []byte) { a.before = scripts.LastDenial(log, a.user) }
+
+// end ignores the denials that the caller would also get on a single server.
+func (a *aclAudit) end(log []byte) {
+	d := scripts.LastDenial(log, a.user)
+	name, _, _ := bytes.Cut(d.Object, []byte("|"))
+	isOwn := d.IsKey && a.caller.MayRead(string(d.Object)) || !d.IsKey && slices.Contains(confinedCommands, string(bytes.ToLower(name)))
+	a.denied = isOwn && d.Follows(a.before)
+}
