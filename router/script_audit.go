@@ -33,3 +33,16 @@ func (a *aclAudit) end(log []byte) {
 	isOwn := d.IsKey && a.caller.MayRead(string(d.Object)) || !d.IsKey && slices.Contains(confinedCommands, string(bytes.ToLower(name)))
 	a.denied = isOwn && d.Follows(a.before)
 }
+
+// follow completes a call that has just been sent once it has both its reply and the log. Durability can delay the former.
+func (a *aclAudit) follow(b *backend, q *request, w *rewrite) {
+	var held []byte
+	missing := 2
+	arrive := func() {
+		if missing--; missing == 0 {
+			b.l.complete(q, w.finish(held))
+		}
+	}
+	q.then = func(_ *loop, _ *request, reply []byte) { held = bytes.Clone(reply); arrive() }
+	b.request(aclLogFrame, func(log []byte) { a.end(log); arrive() }).setup = true
+}

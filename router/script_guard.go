@@ -75,12 +75,7 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 		b.sendInternal(pingFrame)
 	}
 	if w, audit := plan.rewrite, plan.audit; audit != nil {
-		var held []byte
-		q.then = func(_ *loop, _ *request, reply []byte) { held = bytes.Clone(reply) }
-		b.request(aclLogFrame, func(log []byte) {
-			audit.end(log)
-			l.complete(q, w.finish(held))
-		}).setup = true
+		audit.follow(b, q, w)
 	} else if w != nil {
 		q.then = func(l *loop, q *request, reply []byte) { l.complete(q, w.finish(reply)) }
 	}
