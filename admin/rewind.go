@@ -248,17 +248,7 @@ func (o *Ops) rewindRenew(ctx context.Context, who Caller, r rewindRenewal) (Not
 type rewindBegin struct {
 	Text      string `syntax:"text" json:"text" doc:"What the rewind does"`
 	ID        string `syntax:"[ID id]" json:"id" doc:"Exclude other rewinds while CODIS.REWIND RENEW is called with this ID"`
-	Previewed epoch  `syntax:"[PREVIEWED epoch]" json:"previewed" doc:"Refuse if another rewind has run after this epoch"`
-}
-
-type epoch uint64
-
-func (e *epoch) ParseArg(arg string) error {
-	n, err := strconv.ParseUint(arg, 10, 64)
-	if *e = epoch(n); err != nil {
-		return operation.BadArg("%s is not an epoch", operation.Quote(arg))
-	}
-	return nil
+	Previewed JobID  `syntax:"[PREVIEWED epoch]" json:"previewed" doc:"Refuse if another rewind has run after this epoch"`
 }
 
 // RewindBegun is the reply to CODIS.REWIND BEGIN.

@@ -175,7 +175,7 @@ func TestConfinedScriptIsSentUnchanged(t *testing.T) {
 // BenchmarkSampledScript alternates plain and sampled calls through a router, and reports the median of each and their
 // ratio.
 func BenchmarkSampledScript(b *testing.B) {
-	r, _ := newCluster(b, 1, Config{Loops: 1})
+	r, _ := newCluster(b, 1, Config{Loops: 1}, "script-keys", "warn")
 	w, sampler := dialWire(b, r), &r.loops[0].scriptSampler
 	for _, c := range []struct{ name, script string }{
 		{"tiny", "return redis.call('incr', KEYS[1] .. 'n')"},

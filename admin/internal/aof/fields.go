@@ -13,7 +13,7 @@ import (
 // Redis 7.4 and later compare the TTL of a hash field with the current time even while they load an AOF. If that TTL has passed since,
 // they skip the field's HPERSIST, and restart its HINCRBY from zero, although the field was alive then. Valkey does not.
 
-// Replay is what a server needs to load an AOF with field TTLs correctly.
+// Replay names the corrections with which a server loads field TTLs from an AOF correctly.
 type Replay int
 
 const (

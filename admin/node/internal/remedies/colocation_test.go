@@ -34,7 +34,7 @@ func sharded(t *testing.T, serverArgs ...string) (*operator, *nodetest.Cluster, 
 	return (&operator{t: t, addr: c.Addr(0)}).fill(), c, servers
 }
 
-// awaitMemory waits until the node has probed two servers with so many keys, and returns the memory of the fuller one.
+// awaitMemory waits until the node has probed two servers with a total number of keys, and returns the memory of the fuller one.
 func awaitMemory(t *testing.T, c *nodetest.Cluster, servers []*resptest.Server, keys int64) (most int64) {
 	resptest.WaitFor(t, "the probes", func() bool {
 		probes := c.Nodes[0].Prober().Snapshot()
