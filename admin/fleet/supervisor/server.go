@@ -178,7 +178,9 @@ func (v *server) inspects(s *topology.State) bool {
 func (v *server) startsWithoutData(s *topology.State, current bool, m topology.ManagedServer) bool {
 	g := s.Groups[m.Group]
 	isAwaited := current && g.Master == m.Addr && len(g.Local().Servers) > 1
-	return v.inspects(s) && (v.dir.read(confFile) != "" || v.cfg.Journaled != nil && v.cfg.Journaled(v.id) || isAwaited)
+	isRestorable := v.cfg.Journaled != nil && v.cfg.Journaled(v.id)
+	mayHaveMoved := stopped(filepath.Dir(string(v.dir))) // an operator may be taking the directory to another node
+	return v.inspects(s) && (v.dir.read(confFile) != "" || !mayHaveMoved && (isRestorable || isAwaited))
 }
 
 // inspect checks the server's files, and adds the description of their end to its config file.

@@ -323,7 +323,8 @@ func copyPart(from, to string, start, end int64) error {
 func (s *Store) Has(server string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.live[server] != nil
+	e := s.live[server]
+	return e != nil && len(dataFiles(e.dir)) > 0
 }
 
 // Contains reports whether a running server of this node has all the writes of another server's AOF. It returns ErrNotFound for a

@@ -29,7 +29,7 @@ func TestKeyNamesReachOnlyTheirReaders(t *testing.T) {
 	for name, keys := range map[string]string{"shop": "~shop:*", "all": "%R~*"} {
 		nodetest.Do(t, c.Addr(0), "ACL", "SETUSER", name, "on", ">x", "~shop:*", keys, "+@all", "role:admin")
 	}
-	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "colocate", "suggest", "slowlog-log-slower-than", "1us")
+	nodetest.Do(t, c.Addr(0), "CODIS.CONFIG", "SET", "colocate", "suggest", "script-keys", "warn", "slowlog-log-slower-than", "1us")
 	for _, server := range servers { // the key is an orphan on one of the servers
 		server.Do(t, "SET", "salary:orphan", "v")
 	}
@@ -41,9 +41,8 @@ func TestKeyNamesReachOnlyTheirReaders(t *testing.T) {
 	}
 	nodetest.WaitFor(t, "the suggestion to reach both nodes", func() error {
 		for _, addr := range c.Addrs() {
-			// Both fail with CROSSSLOT.
-			_, _ = nodetest.Try(t, addr, "EVAL", "return redis.call('get', 'salary:a')", "1", "shop:1")
-			_, _ = nodetest.Try(t, addr, "MSETNX", "shop:1", "v", "salary:1", "v", "it's salary:1", "v")
+			nodetest.Do(t, addr, "EVAL", "return redis.call('get', 'salary:a')", "1", "shop:1")
+			_, _ = nodetest.Try(t, addr, "MSETNX", "shop:1", "v", "salary:1", "v", "it's salary:1", "v") // CROSSSLOT
 			if info := nodetest.Do(t, addr, "INFO").Text(); !nodetest.ContainsAll(info, []string{"PREFIX salary:", "it's salary:"}) {
 				return errors.New(info)
 			}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -51,6 +52,12 @@ func TestManagedLastCopy(t *testing.T) {
 		t.Fatalf("server stop: %d, %s", code, out)
 	}
 	nodetest.Must(t, os.RemoveAll(s.ServerDir("n1", first)))
+	nodetest.RunBinary(t, "server", "start", "--dir", n.Dir)
+	nodetest.AwaitGet(t, n.Addr, "k", "v") // from the journal
+	s.Run("group ack 1")
+
+	nodetest.RunBinary(t, "server", "stop", "--dir", n.Dir)
+	nodetest.Must(t, errors.Join(os.RemoveAll(s.ServerDir("n1", first)), os.RemoveAll(filepath.Join(n.Dir, "journal"))))
 	nodetest.RunBinary(t, "server", "start", "--dir", n.Dir)
 	nodetest.WaitFor(t, "the warning", func() error {
 		if info := nodetest.Do(t, n.Addr, "CODIS.JSON", "CODIS.INFO").Text(); !strings.Contains(info, "group-lost") || strings.Contains(info, "cannot start servers") {

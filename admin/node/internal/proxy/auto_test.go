@@ -232,10 +232,11 @@ func TestWatchSurvivesItsRule(t *testing.T) {
 func TestSlowAutomaticJob(t *testing.T) {
 	a := newAuto(t, 2, 2)
 	a.fill("q:", 200, "v")
+	a.want("EVAL return(#redis.call('keys','early:*')) 1 early:1", "0") // waits until the leader has probed the servers
 	a.want("CODIS.CONFIG SET migrate-keys-per-second 1 hold-deadline 100ms")
 	first := make(chan string)
 	go func() { first <- a.do("EVAL return(#redis.call('keys','q:*')) 1 q:a") }()
-	a.await("the job", func(s *topology.State) bool { _, running := s.AutomaticJob(); return running })
+	a.await("the job", func(s *topology.State) bool { return len(s.Rules) == 2 })
 	a.want("MULTI; INCR one; INCR other; EXEC; MSETNX a 1 b 1 c 1", "1") // these need no rule that overlaps
 	a.want("EVAL return(#redis.call('keys','free:*')) 1 free:1", "0")
 	time.Sleep(300 * time.Millisecond)
