@@ -37,7 +37,7 @@ RACE_TESTS   := $(RACE_TESTS)|^Test(LeaseNeedsLaterEntry|LeaseCountsFromRequest|
 RACE_TESTS   := $(RACE_TESTS)|^Test(MessageReachesEveryNodeOnce|ConfirmedSubscriberMissesNothing|OutputLimitDoesNotLimitSubscriptions|OnlyAffectedSubscribersAreClosed|SwitchoverLosesNoMessage)
 RACE_FAILOVER := ^Test(ManualRoleChanges|DetachedIsLeftAlone|NextLeaderResumes|AbandonedPromotion|Switchover|FailoverOfA|GuardSwitchover|GuardIsRestored)
 
-.PHONY: build package package-test demo test test-quick test-cluster test-latest race race-core race-sim race-build race-cluster compat fuzz bench bench-migrate clients chaos sim sim-mutants suite lint lint-scripts fmt deps test-deps newer-server generate
+.PHONY: build package package-test demo test test-quick test-cluster test-latest race race-core race-sim race-build race-cluster compat fuzz bench bench-migrate clients chaos sim sim-mutants suite lint lint-scripts fmt deps test-deps newer-server object-store generate
 
 build: ## Build bin/codis
 	CGO_ENABLED=0 go build -ldflags "-X main.version=$(VERSION)" -o bin/codis .
@@ -168,13 +168,17 @@ fmt:
 deps: ## Unpack Redis into bin/tools unless it is installed
 	testdata/tools.sh bin/tools redis-server redis-cli redis-benchmark
 
-test-deps: deps newer-server ## Also unpack Prometheus, and install Chromium, fish and gcc for the tests of the dashboard, the completions and sick servers
+test-deps: deps newer-server object-store ## Also unpack Prometheus, and install Chromium, fish and gcc for the tests of the dashboard, the completions and sick servers
 	testdata/tools.sh bin/tools prometheus promtool
 	testdata/install.sh chromium fish gcc
 
 newer-server: ## Download Redis 8.0 and RediSearch for the tests of mixed versions and modules
 	@testdata/servers.sh "$(CODIS_TEST_SERVERS)" redis-8.0 redisearch || { test -z "$$CODIS_TEST_STRICT" && \
 		echo "WARNING: cannot download Redis 8.0 or RediSearch; the tests that need them will be skipped" >&2; }
+
+object-store: ## Download MinIO for the tests of backups to a bucket (needs micromamba)
+	@test -x "$(CODIS_TEST_SERVERS)/minio/bin/minio" || micromamba create -qy -p "$(CODIS_TEST_SERVERS)/minio" --no-deps --override-channels -c conda-forge minio-server || \
+		{ test -z "$$CODIS_TEST_STRICT" && echo "WARNING: cannot download MinIO; the tests that need it will be skipped" >&2; }
 
 generate: deps ## Regenerate the command table from a real server
 	go generate ./...

@@ -25,6 +25,7 @@ import (
 	"codis/admin/recovery"
 	"codis/admin/traffic"
 	"codis/admin/transfer"
+	"codis/raftstore"
 )
 
 func main() {
@@ -53,6 +54,9 @@ func run(ctx context.Context, args []string, out, errOut io.Writer) int {
 		}
 	}
 	code := cli.Report(errOut, err)
+	if (errors.Is(err, raftstore.ErrRemoved) || errors.Is(err, raftstore.ErrLeftBehind)) && os.Getenv("INVOCATION_ID") != "" {
+		return cli.ExitUsage // the unit does not restart after this code
+	}
 	if errors.Is(err, syscall.EROFS) && os.Getenv("INVOCATION_ID") != "" { // systemd sets the variable
 		fmt.Fprintln(errOut, "The systemd unit makes most directories read-only. Create the directory for the unit's user, and add it to "+
 			"ReadWritePaths with systemctl edit; see codis docs configuration")

@@ -44,11 +44,12 @@ type Overview struct {
 	Totals       *Totals       `json:"totals" doc:"Metrics summed over all nodes; percentiles are from the slowest node"`
 	At           int64         `json:"at" doc:"Unix milliseconds"`
 
-	Headroom Headroom              `json:"headroom" doc:"The group and the node that will be full first, or else the fullest"`
-	Running  List[Work]            `json:"running" doc:"Jobs, tasks, rotations and promotions in progress"`
-	Recent   List[topology.Change] `json:"recent" doc:"Recent changes and the last failover, newest first"`
-	Raft     Raft                  `json:"raft" doc:"Raft status of the queried node"`
-	Backup   *topology.Backup      `json:"backup,omitempty" doc:"Last verified backup, if any"`
+	Headroom   Headroom              `json:"headroom" doc:"The group and the node that will be full first, or else the fullest"`
+	Running    List[Work]            `json:"running" doc:"Jobs, tasks, rotations and promotions in progress"`
+	Recent     List[topology.Change] `json:"recent" doc:"Recent changes and the last failover, newest first"`
+	Raft       Raft                  `json:"raft" doc:"Raft status of the queried node"`
+	Backup     *topology.Backup      `json:"backup,omitempty" doc:"Last verified backup, if any"`
+	NextBackup *int64                `json:"next_backup,omitempty" doc:"When the next scheduled backup is due, in Unix milliseconds"`
 	// text formats the overview like Redis's INFO. It runs after the overview has been redacted.
 	text func(Overview) []byte
 }
@@ -93,7 +94,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 			ReloadErrors: errorsByNode(o.cfg.ReloadErrors), Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Nodes: o.nodeReports(), Certificates: o.certificates(status.ID), Secrets: o.secretObservation(), Skew: o.skew.Load(), Now: now,
 		}),
 	}
-	v.Backup, v.Headroom = orNull(state.Backup), o.headroomOf(state, health)
+	v.Backup, v.NextBackup, v.Headroom = orNull(state.LastBackup()), nextBackup(state), o.headroomOf(state, health)
 	*v.LeaseLeftMS = status.LeaseLeft.Milliseconds()
 	v.Raft = Raft{Role: string(status.Role), Term: status.Term, CommitIndex: status.CommitIndex, AppliedIndex: status.AppliedIndex, LastContactMS: known(status.LastContact.Milliseconds())}
 	for _, g := range groups {

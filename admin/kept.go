@@ -40,6 +40,8 @@ type Safety struct {
 	DeleteKept func(ctx context.Context, id string) (found bool, err error)
 	// KeptCounts returns the number of copies by node ID, without blocking.
 	KeptCounts func() map[string]int
+	// CheckDestination tests a destination of backups on the reachable nodes, and returns the results by node ID.
+	CheckDestination func(context.Context, BackupDestination) map[string]error
 	// Journals queries the reachable nodes for the status of their journals, by node ID.
 	Journals func(context.Context) map[string]journal.Status
 	// Locate returns the sources that the reachable nodes have for a moment. Load returns nil if the request's node is unreachable.

@@ -76,7 +76,7 @@ func (p RestorePlan) done(s *topology.State, task uint64) topology.RestoreDone {
 		p.Settings = topology.Settings(p.Settings).WithFormerDefaults()
 	}
 	for _, name := range sortedKeys(p.Settings) {
-		if !isTLSSetting(name) && name != "backend-user" && name != "backend-password" { // managed servers have their own password
+		if !isTLSSetting(name) && !topology.IsBackupDestination(name) && name != "backend-user" && name != "backend-password" { // managed servers have their own password
 			done.Settings = append(done.Settings, topology.SettingSet{Name: name, Value: p.Settings[name]})
 		}
 	}

@@ -61,7 +61,7 @@ type Planned struct {
 	operation.Named
 	Task  *uint64      `json:"task" doc:"ID of the task that was started; null for a dry run or a drain"`
 	Steps List[string] `json:"steps" doc:"Expected steps"`
-	Notes List[string] `json:"notes" resp:"-" doc:"Warnings"`
+	Notes List[string] `json:"notes" resp:"-" doc:"Side effects and warnings"`
 }
 
 func (o *Ops) scale(ctx context.Context, who Caller, r Scale) (Planned, error) {

@@ -172,7 +172,32 @@ func (o *Ops) fleetWarnings() []Warning {
 type serverRestart struct{ Preview }
 
 func (o *Ops) serverRestart(ctx context.Context, who Caller, r serverRestart) (Planned, error) {
-	return o.submit(ctx, who, r.Preview, fleet.View.Restart)
+	var notes []string
+	p, err := o.submit(ctx, who, r.Preview, func(v fleet.View) (fleet.Change, error) {
+		notes = restartNotes(v)
+		return v.Restart()
+	})
+	p.Notes = notes
+	return p, err
+}
+
+// restartNotes says which version each node starts, and what an operator may expect in vain.
+func restartNotes(v fleet.View) (notes []string) {
+	for _, id := range sortedKeys(v.Reports) {
+		r := v.Reports[id]
+		if len(r.Servers) == 0 {
+			continue
+		}
+		note := fmt.Sprintf("node %s starts its servers with %s", id, r.Release)
+		if r.Unused != "" {
+			note += fmt.Sprintf("; to use Valkey, add the option redis-server %s and restart the node first", r.Unused)
+		}
+		if hasCA := r.TLS.CA != "" || v.State.Settings.Text("backend-tls-ca-cert-file") != ""; v.State.Settings.Text("backend-tls") == "optional" && (r.TLS.Cert == "" || !hasCA) {
+			note += "; they get no TLS, because that needs --tls-cert-file, and --tls-ca-cert-file or the setting backend-tls-ca-cert-file"
+		}
+		notes = append(notes, note)
+	}
+	return notes
 }
 
 func (o *Ops) serverCancel(ctx context.Context, who Caller, _ none) (Notes, error) {
@@ -233,7 +258,7 @@ func (o *Ops) nodeDrain(ctx context.Context, who Caller, r nodeDrain) (Planned, 
 	})
 	if p.Task = nil; err == nil {
 		if loss := o.journalLoss(ctx, r.ID); loss != "" {
-			p.Notes = List[string]{loss + "; to keep them, remove the node only after journal-max-age"}
+			p.Notes = List[string]{"warning: " + loss + "; to keep them, remove the node only after journal-max-age"}
 		}
 	}
 	return p, err

@@ -168,7 +168,11 @@ func (o *Ops) configSet(ctx context.Context, who Caller, r configSet) (done Conf
 			return done, err
 		}
 	}
-	done.Notes.Notes = o.retentionLoss(ctx, who, r.Settings)
+	unable, err := o.checkDestination(ctx, r.Settings)
+	if err != nil {
+		return done, err
+	}
+	done.Notes.Notes = append(unable, o.retentionLoss(ctx, who, r.Settings)...)
 	return done, o.propose(ctx, who, topology.SetAll(r.Settings))
 }
 
@@ -242,6 +246,10 @@ func (r accessChange) check(ctx context.Context, g topology.Group) error {
 	err := try(r.next)
 	if err == nil || try(r.now) != nil {
 		return nil
+	}
+	if now.TLS != next.TLS && r.now.Fleet.Manages(g.ID) && r.now.Settings.Text("backend-tls") == "optional" {
+		return operation.Refuse(CodeServer, "give each node --tls-cert-file and --tls-key-file, set backend-tls-ca-cert-file (or give each node --tls-ca-cert-file), and run CODIS.SERVER RESTART",
+			"group %d would become unreachable: %v", g.ID, err)
 	}
 	if now.TLS != next.TLS {
 		return operation.Refuse(CodeServer, "set backend-tls optional to convert the servers one at a time", "group %d would become unreachable: %v", g.ID, err)

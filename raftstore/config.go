@@ -39,6 +39,8 @@ type Config struct {
 	// BootstrapExpect, if not 0, lets a new node create the cluster once this many new nodes, itself included, have found each
 	// other through the Join addresses and none has found an existing cluster.
 	BootstrapExpect int
+	// NeverBootstrap overrides BootstrapExpect for a node that has been a member, and has lost its directory.
+	NeverBootstrap bool
 	// HasServers reports that Dir holds the data of managed Redis servers. If this node replaces a former member, the cluster waits
 	// for those servers to return instead of creating new ones.
 	HasServers bool

@@ -61,7 +61,7 @@ func (jn *joiner) beginJoin(ctx context.Context) error {
 	}
 	if jn.cfg.BootstrapExpect > 0 {
 		// Do not wait for the first attempt: new nodes respond to each other only after Open returns.
-		jn.forming.found, jn.forming.exists = map[string]string{}, jn.local.current().ClusterID != "" || jn.cfg.Token != ""
+		jn.forming.found, jn.forming.exists = map[string]string{}, jn.local.current().ClusterID != "" || jn.cfg.Token != "" || jn.cfg.NeverBootstrap
 		if !jn.forming.exists {
 			jn.peers.port.SetCluster(formingCluster)
 		}

@@ -259,15 +259,16 @@ func (s *session) allowed(cmd *command.Command) bool {
 	return false
 }
 
-// caller returns the client's name in the cluster's change history.
+// caller returns the client's description in the cluster's change history. Any client can choose any name, so that comes last.
 func (lg *login) caller(s *session) string {
-	if user := lg.name(); user != users.Default {
-		return user + "@" + s.addr
+	text := lg.name() + "@" + s.addr
+	if lg.name() == users.Default && lg.role(s) == acl.RoleAdmin { // there is no other user to tell it from
+		text = s.addr
 	}
 	if s.name != "" {
-		return s.name + "@" + s.addr
+		text += fmt.Sprintf(" (calls itself %.24s)", s.name)
 	}
-	return s.addr
+	return text
 }
 
 // name returns the name of the session's user.
@@ -298,11 +299,11 @@ func (lg *login) asCaller(s *session) acl.Caller {
 }
 
 // visibleUser returns the only user whose clients this session may list and kill, or "" if it is unrestricted.
-func (lg *login) visibleUser() string {
-	if lg.account == nil || lg.account.Role >= acl.RoleOperate {
+func (lg *login) visibleUser(s *session) string {
+	if lg.role(s) >= acl.RoleOperate {
 		return ""
 	}
-	return lg.account.Name
+	return lg.name()
 }
 
 // adoptUsers applies new ACL rules. As in Redis, it closes the sessions of deleted users and those subscribed to

@@ -17,7 +17,7 @@ import (
 // runClientCommand handles CLIENT LIST, KILL and UNBLOCK for the clients of all nodes (COMMANDS K2).
 func (s *session) runClientCommand(cmd *command.Command, args [][]byte) {
 	r := s.l.r
-	c := &clientCommand{r: r, caller: s.id, only: s.login.visibleUser()}
+	c := &clientCommand{r: r, caller: s.id, only: s.login.visibleUser(s)}
 	if refusal := c.prepare(cmd.Name, args[2:], s.l.table.Users); refusal != nil {
 		s.respond(cmd, refusal)
 		return

@@ -114,8 +114,8 @@ type reserve struct {
 	newest []*session
 }
 
-// add closes the oldest connection of a full reserve, unless it has run a CODIS command. Otherwise the idle connections of a pool would
-// lock operators out.
+// add closes the oldest connection of a full reserve, unless an operator has run a CODIS command on it. Otherwise the idle
+// connections of a pool would lock operators out.
 func (v *reserve) add(s *session) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -127,7 +127,7 @@ func (v *reserve) add(s *session) {
 	v.displaced.Add(1)
 	oldest.l.post(func() {
 		defer v.displaced.Add(-1)
-		if oldest.l.sessions[oldest.id] == oldest && oldest.reserved && !oldest.operator && !oldest.leaveReserve() {
+		if oldest.l.sessions[oldest.id] == oldest && oldest.reserved && !oldest.operator.Load() && !oldest.leaveReserve() {
 			oldest.refuse(nil)
 		}
 	})

@@ -13,6 +13,7 @@ import (
 	"codis/router/affinity"
 	"codis/router/command"
 	"codis/router/internal/routing"
+	"codis/router/resp"
 )
 
 var (
@@ -140,9 +141,15 @@ var codisCommand = command.Command{Family: command.FamilyCodis}
 
 // admin runs a CODIS.* command on a goroutine.
 func (s *session) admin(args [][]byte) {
-	s.operator = true
 	own, r, who := cloneArgs(args), s.l.r, s.login.asCaller(s)
-	s.inBackground(&codisCommand, func(ctx context.Context) []byte { return r.operate(ctx, who, own) })
+	was := s.operator.Swap(who.Role >= acl.RoleOperate)
+	s.inBackground(&codisCommand, func(ctx context.Context) []byte {
+		reply := r.operate(ctx, who, own)
+		if resp.IsError(reply) && !was {
+			s.operator.Store(false)
+		}
+		return reply
+	})
 }
 
 // operate runs an admin command. It returns only after all loops have adopted the resulting state.

@@ -2,6 +2,7 @@ package router
 
 import (
 	"errors"
+	"sync/atomic"
 
 	"codis/router/command"
 	"codis/router/internal/buffer"
@@ -122,8 +123,8 @@ type session struct {
 	// reserved is set for an operator session admitted beyond maxclients. limited is set if each command needs an access check, see
 	// limit.
 	reserved, limited bool
-	// operator is set once it has run a CODIS command.
-	operator  bool
+	// operator is set once an operator has run a CODIS command on it.
+	operator  atomic.Bool
 	discovery discovery
 
 	name            string

@@ -32,8 +32,14 @@ var (
 
 // Config configures Save, Verify, Restore and Rewind.
 type Config struct {
-	// Dir is the backup directory.
+	// Dir is the backup directory. Except for Save, it may also be a URL such as s3://bucket/prefix.
 	Dir string
+	// Endpoint is the URL of the object store, and Staging the directory for its temporary files. Both have defaults.
+	Endpoint, Staging string
+	// Scheduled is set if no other backup of the cluster is being written to Dir. Backups that began before Expired are then deleted,
+	// even if that leaves fewer than Keep, because other machines have the newer ones.
+	Scheduled bool
+	Expired   time.Time
 	// At, if set, makes Save and Rewind take the data of this time from the journal.
 	At time.Time
 	// Executable, if set, is the Redis server with which Rewind loads files on this machine.
@@ -50,12 +56,16 @@ type Config struct {
 	Files secure.Files
 	// Auth holds the credentials for external servers.
 	Auth topology.Credentials
+	// AuthOf, if not nil, returns a group's credentials for Save.
+	AuthOf func(group int) topology.Credentials
 	// Ask sends a command to a node of the cluster and returns the reply as JSON. It must be safe for concurrent use.
 	Ask func(ctx context.Context, command ...string) ([]byte, error)
 	// Report, if set, receives progress and undo instructions. Calls do not overlap.
 	Report func(text string)
 	// tls comes from the cluster's backend-tls settings.
 	tls secure.Client
+	// source is the URL from which the backup in Dir was downloaded, or empty.
+	source string
 }
 
 const (

@@ -135,10 +135,10 @@ func (c Config) pastOfBackup(ctx context.Context) (*past, error) {
 	}
 	servers.Machines = slices.DeleteFunc(servers.Machines, func(m admin.Machine) bool { return !m.Up || len(m.Servers) == 0 || c.Executable != "" })
 	slices.SortStableFunc(servers.Machines, func(a, b admin.Machine) int { return cmp.Compare(len(a.Servers), len(b.Servers)) })
-	p := &past{name: "the backup " + c.Dir, warnings: b.warnings,
+	p := &past{name: "the backup " + cmp.Or(c.source, c.Dir), warnings: b.warnings,
 		ownership: &ownership{owners: owners(b.table.Slots), placement: (&topology.State{Rules: b.table.Rules}).Placement()}}
 	if slices.Contains(p.owners, 0) {
-		p.name = "the partial backup " + c.Dir
+		p.name = "the partial backup " + cmp.Or(c.source, c.Dir)
 	}
 	for _, f := range b.files {
 		o, own := origin{file: f, path: c.path(rdbName(f.Group))}, part{group: f.Group}

@@ -11,40 +11,77 @@ import (
 	"time"
 
 	"codis/admin"
+	"codis/admin/internal/bucket"
+	"codis/raftstore/topology"
 )
 
 // seriesName is the time layout for the names of the backup subdirectories that retention manages. The names sort chronologically.
 const seriesName = "codis-20060102T150405.000Z"
 
-// Create saves a backup, applies the retention of c.Keep, and records the backup in the cluster.
+// Taken describes a new backup.
+type Taken struct {
+	// Location is a URL, or a host and a directory.
+	Location string
+	admin.BackupDetails
+	Notes []string
+}
+
+func (t *Taken) noteRemoval(location string, err error) {
+	if err != nil {
+		t.Notes = append(t.Notes, fmt.Sprintf("warning: cannot delete %s: %v", location, err))
+		return
+	}
+	t.Notes, t.Deleted = append(t.Notes, "deleted "+location), append(t.Deleted, location)
+}
+
+// Create calls Take, and records the backup in the cluster.
 func Create(ctx context.Context, c Config) ([]string, error) {
+	t, err := Take(ctx, c)
+	if err != nil || !c.At.IsZero() { // that is no evidence that recent data is backed up
+		return t.Notes, err
+	}
+	details, _ := json.Marshal(t.BackupDetails)                                                                                  // strings and numbers always encode
+	if _, err = c.Ask(ctx, "CODIS.BACKUP", "DONE", t.Location, "DETAILS", string(details)); codeOf(err) == topology.CodeBadArg { // an earlier version
+		_, err = c.Ask(ctx, "CODIS.BACKUP", "DONE", t.Location)
+	}
+	if err != nil {
+		t.Notes = append(t.Notes, fmt.Sprintf("warning: the backup is complete, but the cluster did not record it: %v", err))
+	}
+	return t.Notes, nil
+}
+
+// Take saves a backup, and applies the retention of c.Keep.
+func Take(ctx context.Context, c Config) (t Taken, err error) {
+	if bucket.IsURL(c.Dir) {
+		t, err = c.takeRemote(ctx)
+		t.Remote = true
+		return t, err
+	}
 	var older []Config
 	if c.Keep > 0 {
-		var err error
 		if older, err = c.openSeries(); err != nil {
-			return nil, err
+			return t, err
 		}
 		c.Dir = c.path(time.Now().UTC().Format(seriesName))
 	}
-	notes, err := Save(ctx, c)
-	if err != nil {
+	if t.Notes, err = Save(ctx, c); err != nil {
 		if c.Keep > 0 {
 			_ = os.Remove(c.Dir) // succeeds only if the directory is empty
 		}
-		return nil, err
+		return t, err
 	}
-	if c.Keep > 0 {
-		notes = slices.Concat(notes, []string{"saved to " + c.Dir}, c.prune(older))
+	_, t.Bytes = c.files()
+	if t.Location, t.Remote = locationOf(c.Dir), isRemoteDir(c.Dir); c.Keep > 0 {
+		t.Notes = append(t.Notes, "saved to "+c.Dir)
+		c.prune(older, &t)
 	}
-	if !c.At.IsZero() { // it is no evidence that recent data is backed up
-		return notes, nil
-	}
-	host, _ := os.Hostname()
-	dir, _ := filepath.Abs(c.Dir)
-	if _, err := c.Ask(ctx, "CODIS.BACKUP", "DONE", host+":"+dir); err != nil {
-		notes = append(notes, fmt.Sprintf("warning: the backup is complete, but the cluster did not record it: %v", err))
-	}
-	return notes, nil
+	return t, nil
+}
+
+// Began returns when the backup at a location in a series began, or the zero time.
+func Began(location string) time.Time {
+	at, _ := time.Parse(seriesName, filepath.Base(location))
+	return at
 }
 
 // openSeries returns the backups under c.Dir, newest first. It deletes the incomplete backups of killed runs, to free their space.
@@ -67,17 +104,13 @@ func (c Config) openSeries() (series []Config, err error) {
 
 // prune deletes the older backups beyond c.Keep. It ignores those of other clusters: after a disaster,
 // backups of the new, empty cluster must not displace the ones that have the data.
-func (c Config) prune(older []Config) (notes []string) {
+func (c Config) prune(older []Config, t *Taken) {
 	id := c.clusterID()
-	older = slices.DeleteFunc(older, func(b Config) bool { return id == "" || b.clusterID() != id })
-	for _, b := range older[min(c.Keep-1, len(older)):] {
-		if err := b.remove(); err != nil {
-			notes = append(notes, fmt.Sprintf("warning: cannot delete %s: %v", b.Dir, err))
-		} else {
-			notes = append(notes, "deleted "+b.Dir)
+	for i, b := range slices.DeleteFunc(older, func(b Config) bool { return id == "" || b.clusterID() != id }) {
+		if i+1 >= c.Keep || Began(b.Dir).Before(c.Expired) {
+			t.noteRemoval(b.Dir, b.remove())
 		}
 	}
-	return notes
 }
 
 // clusterID returns the cluster ID of a complete, readable backup, and otherwise "".

@@ -114,7 +114,15 @@ func Rewind(ctx context.Context, c Config, options Rewinding) (Rewound, error) {
 	defer r.cluster.close()
 	defer r.deletions.close()
 	defer r.writes.close()
-	err := r.prepare(ctx)
+	r.Dir = r.From
+	remove, err := r.fetch(ctx)
+	defer remove()
+	if r.source != "" {
+		r.From = r.Dir
+	}
+	if err == nil {
+		err = r.prepare(ctx)
+	}
 	if ctx.Err() != nil {
 		err = fmt.Errorf("interrupted: %w", context.Cause(ctx))
 	}

@@ -138,6 +138,8 @@ func (s *saver) begin(ctx context.Context) error {
 	for _, g := range groupsAt(e, site) {
 		if slices.Contains(managed.Groups, g.ID) {
 			g.Auth.Password = managed.Password
+		} else if s.AuthOf != nil {
+			g.Auth = s.AuthOf(g.ID)
 		}
 		s.snapshots = append(s.snapshots, &snapshot{group: g, excluded: maps.Clone(s.excluded)})
 	}

@@ -94,6 +94,11 @@ func (b *contents) warnf(format string, args ...any) {
 
 // Verify checks a backup without contacting any server, and returns a line about each file.
 func Verify(ctx context.Context, c Config) ([]string, error) {
+	remove, err := c.fetch(ctx)
+	defer remove()
+	if err != nil {
+		return nil, err
+	}
 	b, err := c.open(ctx)
 	if err != nil {
 		return nil, err

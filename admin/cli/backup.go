@@ -4,6 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"os"
 	"strings"
 	"sync"
 	"time"
@@ -12,6 +14,7 @@ import (
 
 	"codis/admin"
 	"codis/admin/backup"
+	"codis/admin/internal/setup"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 	"codis/router/secure"
@@ -39,7 +42,8 @@ func backupCommands() []*ucli.Command {
 		"DIR must be new or empty, and its parent must exist. It receives one RDB file per group,\n"+
 			"cluster.json, manifest.json (sizes, checksums, key counts) and, if there are users, users.json.\n"+
 			"Writes pause for a fraction of a second. This command connects to the Redis servers directly,\n"+
-			"so run it on a node's host. See codis docs backup.", backup.Create)
+			"so run it on a node's host. DIR may also be s3://BUCKET/PREFIX. To let the cluster take backups,\n"+
+			"set backup-to. See codis docs backup.", backup.Create)
 	save.Flags = append([]ucli.Flag{
 		&ucli.BoolFlag{Name: "verify", Usage: "Check the existing backup in DIR offline instead of creating one"},
 		&ucli.StringFlag{Name: "at", Usage: "Save the data of `TIME` from the journal, without pausing writes: " + timeSyntax},
@@ -51,7 +55,7 @@ func backupCommands() []*ucli.Command {
 			"Changing the groups needs room for a copy of the backup in TMPDIR. Files are checked first, and key\n"+
 			"counts afterwards. A failed or interrupted restore rolls back. This process and the servers must\n"+
 			"be able to connect to each other. See codis docs backup.\n\n"+
-			"Examples:\n  codis restore /backup/monday\n  codis restore /backup/monday --groups 6 --replicas 1", backup.Restore)
+			"Examples:\n  codis restore /backup/monday\n  codis restore s3://bucket/codis\n  codis restore /backup/monday --groups 6 --replicas 1", backup.Restore)
 	restore.Flags = append([]ucli.Flag{
 		&ucli.IntFlag{Name: "groups", DefaultText: "as in the backup", Usage: "Create `N` groups of managed servers"},
 		&ucli.IntFlag{Name: "replicas", DefaultText: "as in the backup", Usage: "Create `N` managed replicas per group"},
@@ -112,6 +116,9 @@ func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]
 	}
 	ctx, stop := Interruptible(s.c.Context)
 	defer stop()
+	if s.replacesTimer(ctx, c) {
+		return s.printLines("skipped, because the cluster takes its own backups; to stop this timer, run: systemctl disable --now codis-backup.timer")
+	}
 	notes, err := do(ctx, c)
 	if err != nil {
 		return err
@@ -121,6 +128,37 @@ func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]
 	}
 	text, err := json.Marshal(admin.Notes{Notes: notes})
 	return errors.Join(err, s.printJSON(text))
+}
+
+// replacesTimer reports whether this is the packaged timer with its default directory, and the cluster's own schedule is working.
+func (s *session) replacesTimer(ctx context.Context, c backup.Config) bool {
+	if os.Getenv("INVOCATION_ID") == "" || c.Dir != setup.SystemBackups || c.Keep == 0 { // systemd sets the variable
+		return false
+	}
+	var all admin.Backups
+	text, err := c.Ask(ctx, "CODIS.BACKUPS")
+	return err == nil && json.Unmarshal(text, &all) == nil && all.Next != nil && all.Error == "" && *all.Next <= time.Now().Add(26*time.Hour).UnixMilli()
+}
+
+func (s *session) printBackups(all admin.Backups) error {
+	table := [][]string{{"WHEN", "WHERE", "NODE", "SIZE", "VERIFIED"}}
+	for _, b := range all.Backups {
+		verified := map[string]string{"verified": "yes", "gone": "its machine is gone"}[b.State]
+		table = append(table, []string{timestamp(b.At), b.Location, string(b.Node), size(b.Bytes), verified})
+	}
+	lines := []string{"no backups are scheduled; see codis docs backup"}
+	if all.Running != "" {
+		lines = []string{fmt.Sprintf("node %s is taking a backup to %s", all.Running, all.To)}
+	} else if all.Next != nil {
+		lines = []string{fmt.Sprintf("the next backup to %s is due at %s", all.To, timestamp(*all.Next))}
+	}
+	if all.Error != "" {
+		lines = append(lines, "the last one has failed: "+string(all.Error))
+	}
+	if len(all.Backups) == 0 {
+		return s.printLines(lines...)
+	}
+	return errors.Join(s.printTable(table), s.printLines(append([]string{""}, lines...)...))
 }
 
 // backupConfig returns the options with which to reach the nodes and the servers.

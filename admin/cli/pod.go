@@ -46,7 +46,8 @@ func podCommand() *ucli.Command {
 		}, (*session).vacatePods),
 		serverCommand(&ucli.Command{
 			Name: "scale", Usage: "Wait until the members match the pods, and scale the groups",
-			Flags: size(&ucli.StringSliceFlag{Name: "init", Usage: "Apply the setting `NAME=VALUE` if the cluster has no groups yet"}),
+			Flags: size(&ucli.StringSliceFlag{Name: "init", Usage: "Apply the setting `NAME=VALUE` if the cluster has no groups yet"},
+				&ucli.StringSliceFlag{Name: "set", Usage: "Apply the setting `NAME=VALUE`"}),
 		}, (*session).scalePods),
 	}}
 }
@@ -225,6 +226,16 @@ func (s *session) scalePods() error {
 			if err := s.do("CODIS.CONFIG", "SET", name, value); err != nil {
 				return err
 			}
+		}
+	}
+	if settings := s.c.StringSlice("set"); len(settings) > 0 {
+		command := []string{"CODIS.CONFIG", "SET"}
+		for _, setting := range settings {
+			name, value, _ := strings.Cut(setting, "=")
+			command = append(command, name, value)
+		}
+		if err := s.do(command...); err != nil {
+			return err
 		}
 	}
 	// Setting the groups also rebalances the slots, so an upgrade that changes no size must not do it.

@@ -128,7 +128,7 @@ func (s *session) submitAndFollow(op *admin.Operation, args []string) error {
 
 func (s *session) warnOf(p admin.Planned) {
 	for _, note := range p.Notes {
-		s.progress("warning: " + toCLISyntax(note))
+		s.progress(toCLISyntax(note))
 	}
 }
 

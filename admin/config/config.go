@@ -87,6 +87,9 @@ type Config struct {
 
 	// storedSecret is set if Secret was read from OwnSecret.
 	storedSecret bool
+	// file is the path of the config file, or empty. generated is the result of Generated.
+	file      string
+	generated bool
 }
 
 // DefaultConfig returns the static defaults. Complete fills in the derived ones.
@@ -291,6 +294,9 @@ const (
 func (c Config) Complete() (Config, error) {
 	if err := errors.Join(c.readOwnSecret(), c.readSecrets()); err != nil {
 		return Config{}, err
+	}
+	if _, err := os.Stat(c.OwnSecret()); c.generated && c.Secret == "" && c.Token == "" && errors.Is(err, os.ErrNotExist) && c.CheckBootstrap() != nil {
+		return Config{}, c.CheckBootstrap()
 	}
 	host, port, err := split(c.Addr)
 	if err != nil {

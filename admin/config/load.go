@@ -66,6 +66,7 @@ func (c *Config) loadFile(path string, table []field) error {
 	if err != nil {
 		return fmt.Errorf("%w: %s: %w", ErrInvalid, path, err)
 	}
+	c.file, c.generated = path, strings.HasPrefix(text, strings.TrimSpace(GeneratedHeader))
 	lines, err := parseFile(text)
 	if err != nil {
 		return fmt.Errorf("%w: %s: %w", ErrInvalid, path, err)

@@ -89,6 +89,7 @@ func (n *Node) reconcile(ctx context.Context) {
 	defer tracking.Wait()
 	tracking.Go(func() { n.ops.Load().TrackHeadroom(ctx, n.prober.Snapshot, n.disks) })
 	tracking.Go(func() { n.ops.Load().WatchAutoRules(ctx) })
+	tracking.Go(func() { n.ops.Load().ScheduleBackups(ctx) })
 	n.fleet.Run(ctx, n.ops.Load().FleetOperations())
 }
 

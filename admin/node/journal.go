@@ -43,11 +43,16 @@ type keptRequest struct {
 	// Locate and Load are the requests of a rewind.
 	Locate *journal.Moment   `json:"locate,omitempty"`
 	Load   *admin.RewindLoad `json:"load,omitempty"`
+	// Destination requests a test of a destination of backups.
+	Destination *admin.BackupDestination `json:"destination,omitempty"`
 }
 
 func (r keptRequest) timeout() time.Duration {
 	if r.Locate != nil {
 		return locateTimeout
+	}
+	if r.Destination != nil {
+		return destinationTimeout + keptTimeout
 	}
 	return keptTimeout
 }
@@ -57,7 +62,7 @@ type keptReply struct {
 	Copies []journal.Copy  `json:"copies,omitempty"`
 	Found  *bool           `json:"found,omitempty"`
 	Status *journal.Status `json:"status,omitempty"`
-	// Located is the ID of the node that has searched for Sources.
+	// Located is the ID of the node that has searched for Sources, or tested a destination.
 	Located string           `json:"located,omitempty"`
 	Sources []journal.Source `json:"sources,omitempty"`
 	Scratch *scratch.Status  `json:"scratch,omitempty"`
@@ -108,6 +113,8 @@ func (n *Node) serveKept(r keptRequest) (reply keptReply) {
 		reply.Status = store.Survey(time.Now())
 	case r.Locate != nil:
 		reply.Located, reply.Sources = n.store.ID(), store.Locate(ctx, *r.Locate)
+	case r.Destination != nil:
+		return keptReply{Located: n.store.ID(), Error: n.testDestination(ctx, *r.Destination)}
 	case r.Load != nil:
 		reply.Scratch = n.serveLoad(*r.Load)
 	default:

@@ -137,7 +137,7 @@ func (on Platform) Start(ctx context.Context, cfg config.Config, log *slog.Logge
 			_ = n.Close(closing) // the startup error takes precedence
 		}
 	}()
-	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startJournal, n.startFleet, n.registerBackupMetrics, n.registerReloadMetric, n.registerSiteMetrics, n.startFailover, n.startTLSCheck, n.startRouter} {
+	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startJournal, n.startFleet, n.registerBackupMetrics, n.registerReloadMetric, n.registerSiteMetrics, n.startFailover, n.startTLSCheck, n.startRouter, n.startBackups} {
 		if err := step(ctx, p); err != nil {
 			return nil, err
 		}
@@ -190,6 +190,9 @@ func (n *Node) Ready() (bool, string) {
 			}
 		}
 	}
+	if !ok && st.LeaderID == "" && len(st.Voters) == 0 {
+		reason += "; no leader has contacted this node, so check that the members can reach its peer port " + n.Config.AdvertisePeerAddr
+	}
 	return ok, reason
 }
 
@@ -210,11 +213,17 @@ func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 	c.BootstrapExpect, c.Protection = n.Config.BootstrapExpect, n.protection(n.Config)
 	c.Logger, c.Report, c.Reported = n.log, n.report, n.reported
 	c.Network, c.Clock, c.BeforeWrite = n.platform.Network, n.platform.Clock, n.platform.BeforeWrite
+	mayBootstrap := n.Config.CheckBootstrap()
+	if mayBootstrap != nil && len(c.Join) == 0 && !raftstore.HasNode(c.Dir) {
+		return mayBootstrap
+	}
+	c.NeverBootstrap = mayBootstrap != nil && n.Config.Generated()
 	p.Peer.Close() // raftstore binds this address next
 	store, err := raftstore.Open(ctx, c)
 	if err != nil {
 		return err
 	}
+	n.Config.ForbidBootstrap()
 	n.store, n.rotator = store, rotation.New(store)
 	n.metrics.MustRegister(store.Collector())
 	n.onStop("the replicated state", store.Close)
@@ -260,7 +269,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	a.PeerSecret, a.NodeReports, a.Logger = n.store.HasSecret(), n.nodeReports, n.log
 	a.Secrets, a.TakeOver = n.secretSources(), n.store.TakeOver
 	a.Safety = admin.Safety{Resync: n.promoter.Resync, Kept: n.keptCopies, DeleteKept: n.deleteKept, Journals: n.journals}
-	a.Safety.Locate, a.Safety.Load = n.locate, n.load
+	a.Safety.Locate, a.Safety.Load, a.Safety.CheckDestination = n.locate, n.load, n.checkDestination
 	a.Safety.Assess = func(ctx context.Context, group int, step failover.Step) failover.Assessment {
 		return failover.Assess(ctx, n.store.State(), group, step, n.prober.Snapshot())
 	}

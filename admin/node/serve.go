@@ -75,6 +75,9 @@ func (n *Node) forRestart(cfg config.Config) config.Config {
 	return cfg
 }
 
+// slowStart is the time after which a node logs why it has not become ready.
+const slowStart = 10 * time.Second
+
 // serve handles reloads until ctx is canceled or the store fails, and then closes the node.
 func (n *Node) serve(ctx context.Context, manager *service, source Source, requests <-chan chan<- error) (err error) {
 	ctx, stop := context.WithCancel(ctx)
@@ -87,8 +90,13 @@ func (n *Node) serve(ctx context.Context, manager *service, source Source, reque
 	}
 	readyChecks := time.NewTicker(readyInterval)
 	defer readyChecks.Stop()
+	slow := time.After(slowStart)
 	for running := true; running; {
 		select {
+		case <-slow:
+			if ready, reason := n.Ready(); !ready && !manager.ready {
+				n.log.Warn("the node is not ready yet", "reason", reason)
+			}
 		case <-readyChecks.C:
 			if manager.update(n.Ready()); manager.ready {
 				readyChecks.Stop()

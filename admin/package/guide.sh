@@ -109,8 +109,6 @@ if setpriv --reuid nobody --regid nogroup --clear-groups codis config set timeou
 before=$(cat /etc/codis/* /var/lib/codis/secret | cksum)
 codis init >/dev/null
 [ "$(cat /etc/codis/* /var/lib/codis/secret | cksum)" = "$before" ] || fail "a second codis init has changed a file"
-systemctl --quiet is-active codis-backup.timer || fail "no backups are scheduled"
-timeout 60 systemctl start codis-backup
-codis backup --verify /var/lib/codis-backups/codis-* >/dev/null
+timeout 60 sh -c 'until codis backups | grep -q " yes"; do sleep 1; done' || fail "no backup was taken"
 echo "ok: the setup guide on three machines"
 touch /shared/passed

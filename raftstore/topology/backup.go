@@ -1,18 +1,172 @@
 package topology
 
+import (
+	"slices"
+	"strings"
+	"time"
+)
+
+// ScheduleFormat is the first format in which the cluster schedules and lists its backups.
+const ScheduleFormat Format = 9
+
+// maxBackups bounds Backups.List, and the setting backup-keep.
+const maxBackups = 500
+
 // Backup describes a verified backup.
 type Backup struct {
 	At       int64  `json:"at" doc:"Completion time in Unix milliseconds"`
 	Location string `json:"location" doc:"Host and directory"`
 }
 
+// Backups is the record of the cluster's backups.
+type Backups struct {
+	// List is ordered by time.
+	List []StoredBackup `json:"list,omitempty"`
+	// Attempt is the last scheduled backup.
+	Attempt BackupAttempt `json:"attempt,omitzero"`
+}
+
+// StoredBackup is a Backup and where it is.
+type StoredBackup struct {
+	Backup
+	Bytes int64 `json:"bytes,omitempty"`
+	// Node and Incarnation identify the member whose machine has the files. They are empty if the files are elsewhere.
+	Node        string `json:"node,omitempty"`
+	Incarnation string `json:"incarnation,omitempty"`
+	// Scheduled is false for a backup that a command has taken.
+	Scheduled bool `json:"scheduled,omitempty"`
+}
+
+// BackupAttempt is the leader's request that a node takes a backup.
+type BackupAttempt struct {
+	// ID is the epoch of the request.
+	ID   uint64 `json:"id"`
+	Node string `json:"node"`
+	// To is the setting backup-to at that time.
+	To string `json:"to"`
+	// At is when the attempt began or, unless it is Running, ended, in Unix milliseconds.
+	At      int64 `json:"at"`
+	Running bool  `json:"running,omitempty"`
+	// Failures counts the consecutive failed attempts for this destination, and Error is the reason for the last.
+	Failures int    `json:"failures,omitempty"`
+	Error    string `json:"error,omitempty"`
+}
+
+// Exists reports whether the machine that has a backup's files is still a member, or the files are elsewhere.
+func (s *State) Exists(b StoredBackup) bool {
+	return b.Node == "" || s.Nodes[b.Node].Incarnation == b.Incarnation
+}
+
+// LastBackup returns the newest backup that still exists, or the zero value.
+func (s *State) LastBackup() Backup {
+	for _, b := range slices.Backward(s.Backups.List) {
+		if s.Exists(b) {
+			return b.Backup
+		}
+	}
+	if s.Backups.List != nil {
+		return Backup{}
+	}
+	return s.Backup
+}
+
+// IsIn reports whether the backup belongs to the series at a destination, which is a directory or a URL.
+func (b Backup) IsIn(destination string) bool {
+	parent := b.Location[:max(0, strings.LastIndexByte(b.Location, '/'))]
+	destination = strings.TrimRight(destination, "/")
+	return parent == destination || strings.HasSuffix(parent, ":"+destination)
+}
+
+// NextBackup returns when the next scheduled backup is due, in Unix milliseconds, or 0 if there is no schedule. The time may have passed.
+func (s *State) NextBackup() int64 {
+	to, every := s.Settings.Text("backup-to"), s.Settings.Duration("backup-every")
+	if to == "" {
+		return 0
+	}
+	next := int64(1)
+	for _, b := range s.Backups.List {
+		switch {
+		case !s.Exists(b) || !b.IsIn(to):
+		case b.Scheduled:
+			next = b.At + every.Milliseconds()
+		default: // a timer may be taking them, and is rarely punctual
+			next = b.At + (every + every/16).Milliseconds()
+		}
+	}
+	if a := s.Backups.Attempt; a.To == to && a.Failures > 0 { // each node gets a prompt turn
+		rounds := a.Failures / max(1, len(s.Nodes))
+		next = max(next, a.At+min(time.Second<<min(2*rounds, 11), 30*time.Minute, every).Milliseconds())
+	}
+	return next
+}
+
+// BackupStart asks a node for a scheduled backup.
+type BackupStart struct {
+	Node string `json:"node"`
+}
+
+func (BackupStart) typeName() string       { return "backup-start" }
+func (BackupStart) since() Format          { return ScheduleFormat }
+func (BackupStart) describe(*State) string { return "" }
+
+func (b BackupStart) apply(s *State, c Command, index uint64) *Error {
+	last, next := s.Backups.Attempt, BackupAttempt{ID: index, Node: b.Node, To: s.Settings.Text("backup-to"), At: c.At, Running: true}
+	if last.Running || next.To == "" {
+		return refuse(CodeStale, "a backup is running, or none is scheduled")
+	}
+	if last.To == next.To {
+		next.Failures, next.Error = last.Failures, last.Error
+	}
+	s.Backups.Attempt = next
+	return nil
+}
+
+// BackupFailed ends a scheduled backup that has failed.
+type BackupFailed struct {
+	Attempt uint64 `json:"attempt"`
+	Error   string `json:"error"`
+}
+
+func (BackupFailed) typeName() string { return "backup-failed" }
+func (BackupFailed) since() Format    { return ScheduleFormat }
+
+// describe records only the first failure of a series.
+func (b BackupFailed) describe(s *State) string {
+	if a := s.Backups.Attempt; a.Failures == 1 {
+		return "the scheduled backup on node " + a.Node + " has failed: " + b.Error
+	}
+	return ""
+}
+
+func (b BackupFailed) apply(s *State, c Command, _ uint64) *Error {
+	a := &s.Backups.Attempt
+	if !a.Running || a.ID != b.Attempt {
+		return refuse(CodeStale, "backup %d is not running", b.Attempt)
+	}
+	a.Running, a.At, a.Failures, a.Error = false, c.At, a.Failures+1, clip(b.Error)
+	return nil
+}
+
 // BackupDone records that a backup was written and verified.
 type BackupDone struct {
 	Location string `json:"location"`
+	// The other fields need ScheduleFormat. Bytes and Node are as in StoredBackup.
+	Bytes int64  `json:"bytes,omitempty"`
+	Node  string `json:"node,omitempty"`
+	// Attempt is the ID of the scheduled backup, or 0.
+	Attempt uint64 `json:"attempt,omitempty"`
+	// Deleted lists the locations that retention has deleted.
+	Deleted []string `json:"deleted,omitempty"`
 }
 
 func (BackupDone) typeName() string { return "backup-done" }
-func (BackupDone) since() Format    { return 6 }
+
+func (b BackupDone) since() Format {
+	if b.Bytes != 0 || b.Node != "" || b.Attempt != 0 || b.Deleted != nil {
+		return ScheduleFormat
+	}
+	return 6
+}
 
 // describe adds no history entry, because frequent backups would push failovers out of the bounded history.
 func (BackupDone) describe(*State) string { return "" }
@@ -21,6 +175,21 @@ func (b BackupDone) apply(s *State, c Command, _ uint64) *Error {
 	if b.Location == "" {
 		return refuse(CodeBadArg, "the backup's location is empty")
 	}
-	s.Backup = Backup{At: c.At, Location: clip(b.Location)}
+	if s.Backup = (Backup{At: c.At, Location: clip(b.Location)}); s.Format < ScheduleFormat {
+		return nil
+	}
+	if a := &s.Backups.Attempt; a.ID == b.Attempt && a.Running {
+		a.Running, a.At, a.Failures, a.Error = false, c.At, 0, ""
+	}
+	name := func(location string) string { return location[strings.LastIndexByte(location, '/')+1:] } // hosts may share a directory
+	list := slices.DeleteFunc(slices.Clone(s.Backups.List), func(old StoredBackup) bool {
+		return !s.Exists(old) || old.Location == s.Backup.Location || slices.ContainsFunc(b.Deleted, func(gone string) bool { return name(gone) == name(old.Location) })
+	})
+	stored := StoredBackup{Backup: s.Backup, Bytes: b.Bytes, Node: b.Node, Incarnation: s.Nodes[b.Node].Incarnation, Scheduled: b.Attempt != 0}
+	s.Backups.List = append(list[max(0, len(list)+1-maxBackups):], stored)
 	return nil
 }
+
+// IsBackupDestination reports whether a setting says where backups go. A restored or imported cluster does not inherit those, since it may be a
+// copy whose backups would mix with the original's.
+func IsBackupDestination(name string) bool { return name == "backup-to" || name == "backup-endpoint" }

@@ -29,7 +29,7 @@ func bodies() []Body {
 		GroupAdd{ID: 1, Servers: []Server{server}, Auth: auth}, GroupDel{ID: 1}, GroupAuth{Group: 1, Auth: auth},
 		ServerAttach{Group: 1, Server: server}, ServerDetach{Group: 1, Addr: "127.0.0.1:7001", Force: true}, ServerUpdate{Group: 1, Server: server},
 		SlotsAssign{Ranges: []SlotRange{{Start: 1, End: 2, Group: 1}}}, SettingSet{Name: "timeout", Value: "5s"}, SettingsSet{Settings: []SettingSet{{Name: "timeout", Value: "5s"}}},
-		BackupDone{Location: "h:/b"},
+		BackupStart{Node: "n1"}, BackupFailed{Attempt: 1, Error: "e"}, BackupDone{Location: "h:/b", Bytes: 1, Node: "n1", Attempt: 2, Deleted: []string{"h:/a"}},
 		SiteStandby{Site: "west"}, SitePromote{Site: "west", Force: true}, MasterAdopt{Group: 1}, SlotsConfirm{Job: 3, Epoch: 4}, SlotsRevert{Job: 3, Epoch: 4}, JobSkipStandby{ID: 3},
 		RotationBegin{Kind: SecretServers, New: "new", Force: true}, RotationAdvance{Kind: SecretServers, Epoch: 3, Skipped: "node n2"},
 		RestoreDone{Task: 9, Rules: []Rule{{Name: "r", Auto: new(Automatic), Kind: RuleSplit}}, Groups: []GroupAdd{{ID: 1, Servers: []Server{{Addr: "h:1"}}}}, Slots: []SlotRange{{End: 1023, Group: 1}}},

@@ -46,8 +46,9 @@ type State struct {
 	Rotations Rotations `json:"rotations,omitzero"`
 	// Recovered is nil unless the cluster was recovered.
 	Recovered *Recovered `json:"recovered,omitempty"`
-	// Backup is the last verified backup.
-	Backup Backup `json:"backup,omitzero"`
+	// Backup is the last verified backup, which may be gone; see LastBackup.
+	Backup  Backup  `json:"backup,omitzero"`
+	Backups Backups `json:"backups,omitzero"`
 	// Journal describes the history that nodes keep of their managed servers.
 	Journal Journal `json:"journal,omitzero"`
 	// Stamps lets SCAN detect invalidated cursors.

@@ -170,6 +170,9 @@ func readPEM(path, kind string) ([]byte, error) {
 	return nil, cmp.Or(damage, fmt.Errorf("%w: %s: %s", ErrCertificate, path, found))
 }
 
+// ReadCertificates returns a PEM file with each block on lines of its own, as OpenSSL needs them.
+func ReadCertificates(path string) ([]byte, error) { return readPEM(path, "CERTIFICATE") }
+
 // checkDates returns an error if cert has expired or is not valid yet.
 func checkDates(path string, cert *x509.Certificate, now time.Time) error {
 	switch {

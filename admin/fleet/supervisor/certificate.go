@@ -17,9 +17,43 @@ import (
 
 const certificateRejected = "it cannot load the renewed TLS files"
 
+// A server reads copies of the certificates, because it rejects some files that the node accepts, such as concatenated ones.
+const (
+	certFile = "codis-cert.pem"
+	caFile   = "codis-ca.pem"
+)
+
+// serverFiles returns the node's TLS files for its servers. They need a CA only to verify their master.
+func (c Config) serverFiles(s *topology.State) secure.Files {
+	files := c.TLS
+	files.CA = cmp.Or(files.CA, s.Settings.Text("backend-tls-ca-cert-file"))
+	return files
+}
+
+// copyCertificates writes the files that redisConf names, if the server uses TLS.
+func (c Config) copyCertificates(s *topology.State, d directory) error {
+	if secured, _ := c.useTLS(s); !secured && cmp.Or(d.settings()["tls-port"], "0") == "0" {
+		return nil
+	}
+	for name, path := range map[string]string{certFile: c.TLS.Cert, caFile: c.serverFiles(s).CA} {
+		if path == "" { // the server is about to start without TLS
+			continue
+		}
+		text, err := secure.ReadCertificates(path)
+		if err == nil {
+			err = d.write(name, string(text))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // tlsStamp returns a value that changes whenever one of the node's TLS files does.
 func (c Config) tlsStamp() (stamp string) {
-	for _, path := range []string{c.TLS.Cert, c.TLS.Key, c.TLS.CA} {
+	s, _ := c.State()
+	for _, path := range []string{c.TLS.Cert, c.TLS.Key, c.serverFiles(s).CA} {
 		if info, err := os.Stat(path); err == nil {
 			stamp += fmt.Sprintln(info.ModTime().UnixNano(), info.Size())
 		}
@@ -39,7 +73,7 @@ func (v *server) renewCertificate(ctx context.Context, s *topology.State, m topo
 		v.tlsStamp = stamp
 		return
 	}
-	if (secure.Client{On: true, Files: v.cfg.TLS}).Check() != nil {
+	if (secure.Client{On: true, Files: v.cfg.serverFiles(s)}).Check() != nil {
 		return
 	}
 	// A certificate that the nodes reject would make the server unusable as soon as they reconnect.
@@ -82,10 +116,11 @@ func (v *server) reloadTLS(ctx context.Context, s *topology.State, t redis.Targe
 		return err
 	}
 	defer c.Close()
-	path, err := c.Do(ctx, "CONFIG", "GET", "tls-cert-file")
-	if err != nil || len(path.Array) != 2 {
-		return cmp.Or(err, resp.ErrProtocol)
+	if err := v.cfg.copyCertificates(s, v.dir); err != nil {
+		return err
 	}
-	_, err = c.Do(ctx, "CONFIG", "SET", "tls-cert-file", path.Array[1].Text()) // also reloads the key and the CA certificates
+	// A server that an earlier version has started does not use the copies yet. The second command reloads all files.
+	_, _ = c.Do(ctx, "CONFIG", "SET", "tls-ca-cert-file", v.dir.path(caFile))
+	_, err = c.Do(ctx, "CONFIG", "SET", "tls-cert-file", v.dir.path(certFile))
 	return err
 }

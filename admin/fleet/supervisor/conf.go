@@ -49,7 +49,7 @@ func (c Config) redisConf(s *topology.State, m topology.ManagedServer, dir direc
 		return "", err
 	}
 	if secured {
-		for _, file := range [][2]string{{"tls-cert-file", c.TLS.Cert}, {"tls-key-file", c.TLS.Key}, {"tls-ca-cert-file", c.TLS.CA}} {
+		for _, file := range [][2]string{{"tls-cert-file", dir.path(certFile)}, {"tls-key-file", c.TLS.Key}, {"tls-ca-cert-file", dir.path(caFile)}} {
 			path, err := filepath.Abs(file[1])
 			if err != nil {
 				return "", err
@@ -88,6 +88,9 @@ func (c Config) Command(ctx context.Context, s *topology.State, addr, dir, more 
 	if err != nil {
 		return nil, nil, err
 	}
+	if err := c.copyCertificates(s, d); err != nil {
+		return nil, nil, err
+	}
 	cmd = exec.CommandContext(ctx, binary.Path, d.path(confFile))
 	cmd.Dir, cmd.Env = dir, environment()
 	return cmd, d.logTail, os.WriteFile(d.path(confFile), []byte(conf+more), 0o600)
@@ -124,9 +127,9 @@ func (c Config) awaitsMove(s *topology.State, m topology.ManagedServer) bool {
 func committedConfig(s *topology.State) map[string]string { return s.Fleet.ConfigOf("") }
 
 func (c Config) useTLS(s *topology.State) (bool, error) {
-	mode, able := s.Settings.Text("backend-tls"), c.TLS.Cert != "" && c.TLS.CA != ""
+	mode, able := s.Settings.Text("backend-tls"), c.TLS.Cert != "" && c.serverFiles(s).CA != ""
 	if mode == "yes" && !able {
-		return false, errors.New("backend-tls is set, so the node needs --tls-cert-file, --tls-key-file and --tls-ca-cert-file for its servers")
+		return false, errors.New("backend-tls is set, so the node needs --tls-cert-file and --tls-key-file for its servers, and --tls-ca-cert-file or backend-tls-ca-cert-file")
 	}
 	return mode != "no" && able, nil
 }

@@ -214,7 +214,12 @@ func (v *server) start(ctx context.Context, s *topology.State, m topology.Manage
 	if err != nil {
 		return err
 	}
-	if v.exit, err = v.dir.start(v.cfg.launcher(), binary.Path, func() (string, error) { return v.inspect(s, m, binary.Release, conf) }); err != nil {
+	if v.exit, err = v.dir.start(v.cfg.launcher(), binary.Path, func() (string, error) {
+		if err := v.cfg.copyCertificates(s, v.dir); err != nil {
+			return "", err
+		}
+		return v.inspect(s, m, binary.Release, conf)
+	}); err != nil {
 		return err
 	}
 	v.running, v.applied, v.passwords = true, committedConfig(s), passwordStamp(s)

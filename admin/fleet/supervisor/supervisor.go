@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -77,6 +78,8 @@ type Report struct {
 	Port     int     `json:"port"`
 	Memory   int64   `json:"memory"`
 	Release  Release `json:"release,omitempty"`
+	// Unused is the path of a Valkey that the node does not use, because it has found Redis first.
+	Unused string `json:"unused,omitempty"`
 	// TLS holds the paths of the node's certificate files.
 	TLS secure.Files `json:"tls,omitzero"`
 	// Problem is why the node cannot start servers.
@@ -194,6 +197,9 @@ func (v *Supervisor) Refresh(ctx context.Context) {
 		err = errStopped
 	}
 	v.mu.Lock()
+	if v.report.Unused = ""; v.cfg.Executable == "" && strings.HasPrefix(string(binary.Release), "redis") {
+		v.report.Unused, _ = lookPath("valkey-server")
+	}
 	v.report.Release, v.report.Problem, v.report.DiskFull = binary.Release, errorText(err), full
 	v.mu.Unlock()
 	v.cfg.Changed()

@@ -220,7 +220,9 @@ func (r Import) settings(format topology.Format) []topology.SettingSet {
 	}
 	var settings []topology.SettingSet
 	for _, name := range slices.Sorted(maps.Keys(r.Settings)) {
-		settings = append(settings, topology.SettingSet{Name: name, Value: r.Settings[name]})
+		if !topology.IsBackupDestination(name) {
+			settings = append(settings, topology.SettingSet{Name: name, Value: r.Settings[name]})
+		}
 	}
 	return settings
 }

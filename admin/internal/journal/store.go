@@ -16,6 +16,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -104,7 +105,11 @@ func Open(cfg Config) (*Store, error) {
 
 // load adds an existing directory. One whose record is unreadable expires like a segment that ended when it was last modified.
 func (s *Store) load(dir string) {
-	if strings.HasPrefix(filepath.Base(dir), partialPrefix) {
+	name, partial := strings.CutPrefix(filepath.Base(dir), partialPrefix)
+	if filepath.Dir(dir) == s.history && !ownID.MatchString(name) {
+		return // not ours
+	}
+	if partial {
 		_ = os.RemoveAll(dir) // a failure only wastes space
 		return
 	}
@@ -153,6 +158,9 @@ func wait(ctx context.Context, signal <-chan struct{}) bool {
 }
 
 func (s *Store) serverDir(id string) string { return filepath.Join(supervisor.Root(s.cfg.Dir), id) }
+
+// ownID matches the results of newID.
+var ownID = regexp.MustCompile(`^\d{8}-\d{6}-g\d+-\w{4}$`)
 
 // newID returns a name for a directory with a group's data.
 func newID(group int, now time.Time) string {

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -95,8 +96,15 @@ type job struct {
 	renewed time.Time
 }
 
-// NewHost returns a Host, and deletes the files that an earlier process has left.
+// ownFile matches the names in a server's directory.
+var ownFile = regexp.MustCompile(`^(redis\.(conf|log|pid)|appendonly(dir|\.aof)|dump\.rdb|temp-.*|codis-(ca|cert)\.pem)$`)
+
+// NewHost returns a Host, and deletes the files that an earlier process has left. If Dir has other files, it uses another name.
 func NewHost(cfg Config) *Host {
+	entries, _ := os.ReadDir(cfg.Dir) // it is usually missing
+	if slices.ContainsFunc(entries, func(e os.DirEntry) bool { return !ownFile.MatchString(e.Name()) }) {
+		cfg.Dir += ".codis"
+	}
 	_ = os.RemoveAll(cfg.Dir) // the next server fails if they remain
 	return &Host{cfg: cfg, available: availableMemory}
 }

@@ -22,13 +22,14 @@ import (
 
 // The paths and the user of the packages.
 const (
-	SystemConfig = "/etc/codis/codis.conf"
-	systemDir    = "/var/lib/codis"
-	systemUser   = "codis"
+	SystemConfig  = "/etc/codis/codis.conf"
+	systemDir     = "/var/lib/codis"
+	systemUser    = "codis"
+	SystemBackups = "/var/lib/codis-backups"
 )
 
 // header marks a config file that a later attempt may replace, as long as its node has never started.
-const header = "# Written by codis init or codis join. For all options, see codis docs conf.\n"
+const header = config.GeneratedHeader
 
 // machine is the local installation.
 type machine struct {
@@ -86,10 +87,37 @@ func inspect(r Request) (*machine, error) {
 	if m.set("dir", cmp.Or(m.option("dir"), m.stored("dir"), dir)); raftstore.HasNode(m.option("dir")) {
 		return nil, fmt.Errorf("%s belongs to a node that %s does not describe, so nothing was changed; start it with its own configuration, or pass another --dir", m.option("dir"), path)
 	}
+	if err := m.checkEmpty(strings.HasPrefix(text, header)); err != nil {
+		return nil, err
+	}
 	if !strings.HasPrefix(text, header) && slices.ContainsFunc(m.onDisk, func(o config.Option) bool { return o.Name != "dir" }) {
 		return nil, fmt.Errorf("%s has your own options, so nothing was changed; start the node with them, or move the file away and pass them as flags", path)
 	}
 	return m, nil
+}
+
+// checkEmpty returns an error if the data directory has other content, since it becomes private to the node. generated is set if an
+// earlier attempt has written the config file.
+func (m *machine) checkEmpty(generated bool) error {
+	dir := m.option("dir")
+	if dir == systemDir || generated && dir == m.stored("dir") {
+		return nil
+	}
+	entries, _ := os.ReadDir(dir) // it may be missing
+	for _, e := range entries {
+		if !slices.Contains([]string{"lost+found", "secret", "bootstrap"}, e.Name()) {
+			return fmt.Errorf("%s has other content, such as %s, so nothing was changed; pass a new directory, such as --dir %s", dir, e.Name(), filepath.Join(dir, "codis"))
+		}
+	}
+	return nil
+}
+
+// backupDir returns the directory for the backups that codis init schedules.
+func (m *machine) backupDir() string {
+	if m.system() {
+		return SystemBackups
+	}
+	return m.option("dir") + "-backups"
 }
 
 // checkUnchanged returns an error unless the existing node has the given options.
@@ -212,7 +240,8 @@ func (m *machine) write(in raftstore.Invitation) error {
 	for _, f := range []file{
 		{path: filepath.Dir(m.path), mode: os.ModeDir | 0o750},
 		{path: cfg.Dir, mode: os.ModeDir | 0o700, writable: true},
-		// In the data directory, a rotation replaces the secret, and a node that has lost the directory cannot start another cluster.
+		{path: m.backupDir(), mode: os.ModeDir | 0o700, writable: true},
+		// In the data directory, a rotation can replace the secret.
 		{path: cfg.OwnSecret(), mode: 0o600, text: in.Secret, writable: true},
 		{path: adminFile, mode: 0o640, text: admin + "\n"},
 		{path: m.path, mode: 0o640, text: header + text},

@@ -86,7 +86,7 @@ func (m *machine) check(ctx context.Context, cfg config.Config, result *Result) 
 	case cfg.ID != "" && info.NodeID != cfg.ID:
 		return fmt.Errorf("node %s responds at %s", info.NodeID, cfg.Addr)
 	case info.LeaseLeftMS == nil || *info.LeaseLeftMS <= 0:
-		return errors.New("it has no contact with a leader")
+		return fmt.Errorf("it has no contact with a leader; check that no firewall keeps the members from reaching its peer port %s", cfg.AdvertisePeerAddr)
 	case cfg.Servers.Count == 0:
 		return nil
 	}

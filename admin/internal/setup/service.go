@@ -12,15 +12,11 @@ import (
 	"strings"
 	"syscall"
 
-	"codis/router/usertext"
+	"codis/admin"
 )
 
-const (
-	systemBackups = "/var/lib/codis-backups"
-	cronFile      = "/etc/cron.d/codis"
-	// shownLines is the number of log lines in the error of a node that does not start.
-	shownLines = 5
-)
+// shownLines is the number of log lines in the error of a node that does not start.
+const shownLines = 5
 
 // usesSystemd reports whether the unit codis.service runs this machine's node.
 func (m *machine) usesSystemd(ctx context.Context) bool {
@@ -99,35 +95,16 @@ func (m *machine) launchDetached(failure chan<- error) error {
 	return file{path: filepath.Join(m.option("dir"), "codis.pid"), mode: 0o644, text: fmt.Sprintln(cmd.Process.Pid), writable: true}.write(m.owner)
 }
 
-// scheduleBackups arranges for a daily backup, or prints the command for it.
+// scheduleBackups gives a new cluster its daily backups.
 func (m *machine) scheduleBackups(ctx context.Context) error {
-	const schedule = "every day at 03:00, into " + systemBackups + "."
-	if m.usesSystemd(ctx) {
-		err := systemctl(ctx, "enable", "--now", "codis-backup.timer")
-		if err == nil {
-			m.progress("The timer codis-backup takes a backup " + schedule)
-		}
+	var all admin.Backups
+	if err := m.query(ctx, &all, "CODIS.BACKUPS"); err != nil || all.To != "" {
 		return err
 	}
-	self, err := os.Executable()
-	if err != nil {
-		return err
-	}
-	command := func(dir string) string {
-		return "CODIS_CONFIG=" + usertext.Shell(m.path) + " " + usertext.Shell(self, "backup", dir, "--keep", "7")
-	}
-	if _, err := exec.LookPath("crontab"); err != nil || !m.system() {
-		m.progress("No backups are scheduled. Run this daily: " + command(filepath.Join(m.option("dir")+"-backups")))
+	if err := m.query(ctx, new(admin.Notes), "CODIS.CONFIG", "SET", "backup-to", m.backupDir()); err != nil {
+		m.progress(fmt.Sprintf("No backups are scheduled: %v", err))
 		return nil
 	}
-	account := "root"
-	if m.owner != nil {
-		account = systemUser
-	}
-	err = cmp.Or(file{path: systemBackups, mode: os.ModeDir | 0o700, writable: true}.write(m.owner), os.MkdirAll(filepath.Dir(cronFile), 0o755),
-		file{path: cronFile, mode: 0o644, text: fmt.Sprintf("0 3 * * * %s %s >/dev/null\n", account, command(systemBackups))}.write(nil))
-	if err == nil {
-		m.progress("If cron is running, " + cronFile + " takes a backup " + schedule)
-	}
-	return err
+	m.progress("The nodes take a backup every day, in turn, into " + m.backupDir() + ". To send them elsewhere, see codis docs backup.")
+	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"maps"
 	"net"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -21,6 +22,7 @@ import (
 	"codis/raftstore"
 	"codis/raftstore/topology"
 	"codis/router/secure"
+	"codis/router/usertext"
 )
 
 // tokenText finds a token in a copied line.
@@ -42,8 +44,8 @@ func Init(ctx context.Context, r Request) (Result, error) {
 		return Result{}, err
 	}
 	if !m.hasNode {
-		// A failed attempt leaves the secret in the data directory. Without it, that directory has been lost.
-		if _, err := os.Stat(config.Config{Dir: m.stored("dir")}.OwnSecret()); m.stored("join") != "" || m.stored("id") != "" && err != nil {
+		// A failed attempt leaves the permit in the data directory. Without it, that directory has been lost.
+		if _, err := os.Stat(config.Config{Dir: m.stored("dir")}.BootstrapPermit()); m.stored("join") != "" || m.stored("id") != "" && err != nil {
 			return Result{}, fmt.Errorf("%s belongs to an existing cluster, so nothing was changed; run codis join with a token from a member, "+
 				"or delete that file and admin-password beside it to create another cluster", m.path)
 		}
@@ -59,11 +61,14 @@ func Init(ctx context.Context, r Request) (Result, error) {
 		if err := m.write(in); err != nil {
 			return Result{}, err
 		}
-		if err := m.scheduleBackups(ctx); err != nil {
+		if err := (file{path: config.Config{Dir: m.option("dir")}.BootstrapPermit(), mode: 0o600, writable: true}).write(m.owner); err != nil {
 			return Result{}, err
 		}
 	}
 	result, err := m.start(ctx)
+	if err == nil && result.Nodes == 1 && result.Groups == 0 {
+		err = m.scheduleBackups(ctx)
+	}
 	if err == nil {
 		result.Token, err = m.invite(ctx, result.Addr)
 	}
@@ -157,9 +162,15 @@ func (m *machine) rejoin(ctx context.Context, peers raftstore.Config, addr strin
 	if err != nil {
 		return result, fmt.Errorf("this machine already runs node %s of cluster %s, and the token's node does not respond: %w", result.Node, result.Cluster, err)
 	}
-	if wanted != result.Cluster {
-		return result, fmt.Errorf("this machine runs node %s of cluster %s, and the token is for cluster %s, so nothing was changed; "+
-			"to move it, remove the node (codis docs nodes), stop it, and move %s away", result.Node, result.Cluster, wanted, m.option("dir"))
+	if wanted == result.Cluster {
+		return result, nil
 	}
-	return result, nil
+	dir, steps := m.option("dir"), "remove the node (codis docs nodes)"
+	if result.Nodes == 1 && m.usesSystemd(ctx) { // the only node cannot be removed
+		steps = "run systemctl stop codis codis-servers"
+	} else if result.Nodes == 1 {
+		steps = "run kill $(cat " + usertext.Shell(filepath.Join(dir, "codis.pid")) + ") and " + usertext.Shell("codis", "server", "stop", "--dir", dir)
+	}
+	return result, fmt.Errorf("this machine runs node %s of cluster %s, and the token is for cluster %s, so nothing was changed; "+
+		"to move it, %s, move %s away, and run this command again", result.Node, result.Cluster, wanted, steps, dir)
 }

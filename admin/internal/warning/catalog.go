@@ -164,6 +164,8 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "old-password", Meaning: "A node accepts an old client or admin password", Remedy: "[Retire it](rotation.md#client-and-admin-passwords) once it is unused"},
 	{Code: "certificate-expires", Meaning: "The certificate that a node or server presents expires within 14 days", Remedy: "[Renew it](rotation.md#certificates). A server's new certificate is noticed within five minutes"},
 	{Code: "backend-tls-files", Meaning: "A node cannot use its `backend-tls-*` files", Remedy: "Fix the files on that node before it restarts"},
-	{Code: "no-backup", Meaning: "The cluster holds keys, but has never been backed up", Remedy: "Create and schedule a [backup](backup.md). For a cache, set `backup-max-age` to 0"},
-	{Code: "backup-overdue", Meaning: "The last backup is older than `backup-max-age`", Remedy: "Check the backup timer or CronJob"},
+	{Code: "no-backup", Meaning: "The cluster holds keys, but has no backup", Remedy: "Create and schedule a [backup](backup.md). For a cache, set `backup-max-age` to 0"},
+	{Code: "backup-overdue", Meaning: "The last backup is older than `backup-max-age`", Remedy: "Check `codis backups`, or the backup timer or CronJob"},
+	{Code: "backup-failing", Meaning: "The last scheduled backup has failed", Remedy: "Remove the cause that it names. The nodes keep trying"},
+	{Code: "backup-local", Meaning: "All backups are on the cluster's own machines", Remedy: "Send them to [object storage](backup.md#scheduled-backups)"},
 }}}

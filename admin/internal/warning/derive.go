@@ -1,7 +1,6 @@
 package warning
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -99,25 +98,6 @@ func (c *collector) addOutage(p Problem, machine string) {
 	w := p.Warning()
 	w.Machine = machine
 	c.list = append(c.list, w)
-}
-
-// backup warns about an overdue backup, and about a cluster that holds keys but was never backed up.
-func (c *collector) backup() {
-	last, limit := time.UnixMilli(c.State.Backup.At), c.State.Settings.Duration("backup-max-age")
-	holdsKeys := false
-	for _, g := range c.State.Groups {
-		holdsKeys = holdsKeys || c.Servers[g.Master].Keys > 0
-	}
-	switch never := c.State.Backup.At == 0; {
-	case limit == 0 || c.State.Admit(topology.Command{Body: topology.BackupDone{}}) != nil:
-	case never && holdsKeys:
-		c.add(Problem{Level: LevelNotice, Code: "no-backup", Subject: Cluster(), Cause: "the cluster has never been backed up",
-			Remedy: Advise("run codis backup DIR, and schedule it; for a cache, set backup-max-age to 0")})
-	case !never && c.Now.Sub(last) > limit:
-		c.add(Problem{Level: LevelNotice, Code: "backup-overdue", Subject: Cluster(),
-			Cause:  fmt.Sprintf("the last backup (%s) is older than backup-max-age", last.UTC().Format(time.RFC3339)),
-			Remedy: Advise("check the log of the backup timer or CronJob, or change that setting")})
-	}
 }
 
 // Merge combines a follower's warnings with the leader's, and sorts the result. If both report a problem, the leader's

@@ -23,7 +23,7 @@ func TestMachinesAndRemedies(t *testing.T) {
 		{"node responds", "", "b:1 b:2", nil, "[ ]", "attach a replacement"},
 		{"another server responds", "n2", "b:1", nil, "[n2 ]", "REMOVE n2\n"},
 		{"managed server", "n2", "b:1", managed, "[n2 n2]", "replaced after 10m"},
-		{"managed server outlives its node", "n2", "", managed, "[n2]", "so its machine is running; restart it\n"},
+		{"managed server outlives its node", "n2", "", managed, "[n2]", "so its machine is running; restart it; if it is running, check that the other nodes can reach its peer port"},
 		{"last copy", "", "a:1 b:1", nil, "[ ]", "may have data that the group needs"},
 	} {
 		obs := Observation{Servers: map[string]probe.Health{}, Status: raftstore.Status{ID: "n1", LeaderID: "n1", Unreachable: strings.Fields(tc.unreachable)}, State: &topology.State{

@@ -59,7 +59,7 @@ func (c *collector) unreachable(id string) {
 	case raftstore.ReasonOtherCluster:
 		p.Remedy = Advise("a node of another cluster answers at its address; if that node belongs here, %s and --bootstrap-expect", resetAdvice)
 	default:
-		p.Remedy = Advise("restart it")
+		p.Remedy = Advise("restart it; if it is running, check that the other nodes can reach its peer port %s", c.State.Nodes[id].PeerAddr)
 	}
 	c.addOutage(c.withRemoval(p, id), c.outages[p.Subject])
 }

@@ -26,8 +26,16 @@ storage:
   className: ""
 
 backup:
-  schedule: "0 3 * * *"
+  # A URL such as s3://bucket/codis, to which the cluster sends its backups.
+  to: ""
+  every: 24h
   keep: 7
+  # URL of a store other than Amazon S3.
+  endpoint: ""
+  # Name of a Secret with variables such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Leave it empty to use a role.
+  secretName: ""
+  # Without backup.to, a CronJob writes to a volume.
+  schedule: "0 3 * * *"
   size: 10Gi
   className: ""
   # Name of a PersistentVolumeClaim to use instead of creating one.

@@ -3,6 +3,7 @@ package cluster_test
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 
 	"codis/admin/node/internal/nodetest"
 	"codis/router/acl"
+	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
 
@@ -97,4 +99,35 @@ func TestEventStreamEndsWithPermission(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestApplicationsCannotHinderOperators(t *testing.T) {
+	t.Parallel()
+	c := nodetest.NewCluster(t, 2, []string{resptest.StartRedis(t).Addr})
+	c.Protect()
+	operator := nodetest.Connect(t, resp.ClientOptions{Addr: c.Addr(1), User: "admin", Password: "boss"})
+	nodetest.MustDo(t, operator, "CLIENT", "SETNAME", "console")
+	app, worker := nodetest.DialNode(t, c.Addr(0)), nodetest.DialNode(t, c.Addr(1))
+	nodetest.MustDo(t, worker, "CLIENT", "SETNAME", "worker")
+	if list := nodetest.MustDo(t, app, "CLIENT", "LIST").Text(); strings.Contains(list, "console") || !strings.Contains(list, "worker") {
+		t.Errorf("the application sees %s", list)
+	}
+	for client, want := range map[*resp.Client]int64{operator: 0, worker: 1} {
+		id := fmt.Sprint(nodetest.MustDo(t, client, "CLIENT", "ID").Int)
+		if killed := nodetest.MustDo(t, app, "CLIENT", "KILL", "ID", id).Int; killed != want {
+			t.Errorf("killed %d clients, want %d", killed, want)
+		}
+	}
+
+	nodetest.MustDo(t, app, "CLIENT", "SETNAME", "admin"+strings.Repeat("x", 500))
+	nodetest.MustDo(t, app, "FLUSHALL")
+	nodetest.WaitFor(t, "the history", func() error {
+		return nodetest.Lacks(nodetest.Flat(nodetest.MustDo(t, operator, "CODIS.HISTORY")), "default@127.0.0.1:", "(calls itself adminxxx")
+	})
+
+	nodetest.MustDo(t, operator, "CODIS.CONFIG", "SET", "maxclients", "1")
+	for range 200 {
+		_, _ = nodetest.DialNode(t, c.Addr(1)).Do(t.Context(), "CODIS.CONFIG", "SET", "timeout", "1h") // NOPERM, and the connection stays open
+	}
+	nodetest.WantText(t, c.As(1, "admin", "boss", "CODIS.CONFIG", "RESET", "maxclients"), "OK")
 }

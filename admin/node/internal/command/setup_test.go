@@ -2,6 +2,7 @@ package command_test
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -124,4 +125,45 @@ func TestInitAndJoin(t *testing.T) {
 	nodetest.Must(t, os.MkdirAll(filepath.Dir(own.path), 0o700))
 	nodetest.Must(t, os.WriteFile(own.path, []byte("\ufeffzone a\r\n"), 0o600))
 	own.setUp("has your own options", "d", "init")
+}
+
+func TestInitLeavesOtherFilesAlone(t *testing.T) {
+	t.Parallel()
+	in, dir := newInstallation(t), t.TempDir()
+	own := filepath.Join(dir, "rewind", "video")
+	nodetest.Must(t, errors.Join(os.Chmod(dir, 0o755), os.Mkdir(filepath.Dir(own), 0o755), os.WriteFile(own, nil, 0o600)))
+	in.setUp("has other content, such as rewind", "a", "init", "--dir", dir)
+	if info, err := os.Stat(dir); err != nil || info.Mode().Perm() != 0o755 {
+		t.Errorf("the directory is now %v (%v)", info.Mode(), err)
+	}
+	p := nodetest.NewProcess(t, nodetest.Binary(t), "n1")
+	p.Dir = dir
+	p.Start(t)
+	p.WaitLease(t)
+	p.Stop(nodetest.Within(t, nodetest.Timeout))
+	nodetest.ReadFile(t, own)
+}
+
+// TestFormerMemberNeverBootstraps wipes the directory of nodes whose config files have no join line.
+func TestFormerMemberNeverBootstraps(t *testing.T) {
+	t.Parallel()
+	generated, own := newInstallation(t), newInstallation(t)
+	generated.setUp("", "a", "init")
+	generated.stop()
+	nodetest.Must(t, os.RemoveAll(generated.file("data")))
+	generated.run("codis join line", "start")
+
+	text := fmt.Sprintf("id b\naddr %s\ndir %q\n", own.addr, own.file("data"))
+	nodetest.Must(t, errors.Join(os.MkdirAll(filepath.Dir(own.path), 0o700), os.WriteFile(own.path, []byte(text), 0o600)))
+	start := func() {
+		node := nodetest.StartCommand(t, nodetest.Binary(t), "start", "--config", own.path)
+		node.Await("acquired a lease")
+		node.Signal(syscall.SIGTERM)
+		node.Succeeded()
+	}
+	start()
+	nodetest.Must(t, os.RemoveAll(own.file("data")))
+	own.run("to create another cluster, delete "+own.path+".member", "start")
+	nodetest.Must(t, os.Remove(own.path+".member"))
+	start()
 }

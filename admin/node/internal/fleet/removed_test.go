@@ -1,7 +1,10 @@
 package fleet_test
 
 import (
+	"fmt"
 	"net"
+	"os"
+	"os/exec"
 	"testing"
 	"time"
 
@@ -36,4 +39,18 @@ func TestRemovedNodeStartsNoServers(t *testing.T) {
 		conn.Close()
 		t.Error("the removed node has restarted its server")
 	}
+}
+
+func TestRemovedNodeIsNotRestartedBySystemd(t *testing.T) {
+	t.Parallel()
+	s := nodetest.NewSite(t, 0, 0, 0)
+	n := s.Nodes["n3"]
+	s.Run("node remove n3")
+	nodetest.WaitExit(t, n.Process)
+	start := exec.CommandContext(nodetest.Within(t, nodetest.Timeout), nodetest.Binary(t), "start", "--id", "n3", "--dir", n.Dir, "--secret", "hush",
+		"--addr", n.Addr, "--peer-addr", nodetest.FreeAddr(t), "--http-addr", n.HTTP)
+	start.Env = append(os.Environ(), "INVOCATION_ID=1")
+	out, _ := start.CombinedOutput()
+	nodetest.WantText(t, string(out), "removed")
+	nodetest.WantText(t, nodetest.PackageFile(t, "codis.service"), fmt.Sprintf("\nRestartPreventExitStatus=%d\n", start.ProcessState.ExitCode()))
 }

@@ -18,12 +18,23 @@ import (
 	"codis/testdata/lab"
 )
 
+var joinLine = regexp.MustCompile(`codis join (\S+@\S+)`)
+
 func TestSetupGuide(t *testing.T) {
 	t.Parallel()
 	g := followGuide(t, "setup", "7100", "19000")
+	g.run(1, `until codis backups | grep " yes"; do sleep 0.2; done; codis backup --verify /var/lib/codis-backups/codis-*`)
 	backup := func(name string) string { return unitSetting(t, "codis-backup.service", name) }
 	g.run(1, fmt.Sprintf("set -a; %s; until %s; do sleep 1; done", backup("Environment"), backup("ExecStart")))
-	g.run(1, "codis backup --verify /var/lib/codis-backups/codis-*")
+
+	for machine := 1; machine <= 3; machine++ { // each is replaced in turn
+		member := machine%3 + 1
+		g.run(machine, `kill -9 $(cat /var/lib/codis/codis.pid); codis server stop --dir /var/lib/codis; rm -r /var/lib/codis; ! codis start 2>error; grep "to rejoin" error`)
+		g.token = joinLine.FindStringSubmatch(g.run(member, "until codis init; do sleep 0.2; done"))[1]
+		g.run(machine, "codis join TOKEN; codis server wait; test $(codis nodes --json | grep -c '\"id\"') = 3")
+		g.run(machine, `test "$(REDISCLI_AUTH=$(sed -n 's/^password //p' /etc/codis/codis.conf) redis-cli -h 10.0.0.`+fmt.Sprint(machine)+` -p 19000 GET greeting)" = hello`)
+	}
+	g.run(1, `codis backups | grep "backup to /var/lib/codis-backups"`)
 	g.run(3, unitSetting(t, "codis-servers.service", "ExecStop")+"\n! redis-cli -h 10.0.0.3 -p 7100 PING")
 	g.run(3, unitSetting(t, "codis-servers.service", "ExecStart")+"\nuntil redis-cli -h 10.0.0.3 -p 7100 PING; do sleep 0.2; done")
 }
@@ -57,7 +68,7 @@ func (g *guide) follow(page string) (output string) {
 		for _, machine := range machines {
 			output = g.run(machine, block[2])
 		}
-		if token := regexp.MustCompile(`codis join (\S+@\S+)`).FindStringSubmatch(output); token != nil {
+		if token := joinLine.FindStringSubmatch(output); token != nil {
 			g.token = token[1]
 		}
 	}

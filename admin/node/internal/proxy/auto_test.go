@@ -116,10 +116,10 @@ func TestAutomaticRulesStartNarrow(t *testing.T) {
 	a.wantRules("user:1{} user:20{}")
 	var rules []admin.Rule
 	nodetest.Must(t, json.Unmarshal([]byte(a.do("CODIS.JSON CODIS.COLOCATE LIST")), &rules))
-	if r := rules[0]; !r.Automatic || r.Command != "RENAME" || !strings.HasPrefix(string(r.Client), "shell@") || *r.Keys != 1 {
+	if r := rules[0]; !r.Automatic || r.Command != "RENAME" || !strings.Contains(string(r.Client), "(calls itself shell)") || *r.Keys != 1 {
 		t.Errorf("got rule %+v", r)
 	}
-	a.want("CODIS.HISTORY", "shell@", " via n2", "automatic co-location rule "+rules[0].Name+" for RENAME")
+	a.want("CODIS.HISTORY", "(calls itself shell) via n2", "automatic co-location rule "+rules[0].Name+" for RENAME")
 	for i := 100; i < 200; i++ {
 		a.want(fmt.Sprintf("MULTI; RENAME user:%d user:%d; INCR user:count; EXEC", i, i+1000), fmt.Sprint(i-99))
 	}

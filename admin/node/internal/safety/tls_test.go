@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"codis/admin/node/internal/nodetest"
@@ -39,4 +40,27 @@ func TestFailoverDuringCertificateRenewal(t *testing.T) {
 	master.Kill()
 	nodetest.WaitReply(t, n2.Addr, "SET key new", "OK")
 	nodetest.WaitReply(t, replica.Addr, "GET key", "new")
+}
+
+// TestManagedServersConvertToTLS follows the manual with nodes that have no --tls-ca-cert-file, and a bundle that cat has made of a
+// file without a final newline.
+func TestManagedServersConvertToTLS(t *testing.T) {
+	t.Parallel()
+	files, next := securetest.NewAuthority(t).Issue(t, nil), securetest.NewAuthority(t).Issue(t, nil)
+	bundle := filepath.Join(t.TempDir(), "bundle.crt")
+	nodetest.Must(t, os.WriteFile(bundle, []byte(strings.TrimSpace(nodetest.ReadFile(t, files.CA))+nodetest.ReadFile(t, next.CA)), 0o600))
+	s := nodetest.NewSite(t)
+	for range 2 {
+		s.Add(2, "--tls-addr", nodetest.FreeAddr(t), "--tls-cert-file", files.Cert, "--tls-key-file", files.Key)
+	}
+	s.Relax()
+	s.Run("scale --groups 1 --replicas 1")
+	s.Fill()
+	s.Run("config set backend-tls optional")
+	nodetest.WantText(t, s.Run("server restart --dry-run"), "node n1 starts its servers with ", "they get no TLS", "--tls-ca-cert-file")
+	s.Refuses("config set backend-tls yes", "backend-tls-ca-cert-file")
+	s.Run("config set backend-tls-ca-cert-file " + bundle)
+	s.Run("server restart")
+	s.Run("config set backend-tls yes")
+	nodetest.AwaitGet(t, s.Nodes["n2"].Addr, "key:7", "7")
 }

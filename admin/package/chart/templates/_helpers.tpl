@@ -32,6 +32,9 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+{{- with .Values.backup.secretName }}
+envFrom: [{secretRef: {name: {{ quote . }}}}]
+{{- end }}
 env:
   - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
   {{- if .Values.tls.secretName }}

@@ -1,3 +1,5 @@
+{{- $volume := or (not .Values.backup.to) .Values.backup.existingClaim }}
+{{- if not .Values.backup.to -}}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -10,7 +12,8 @@ spec:
       backoffLimit: 12 # a backup fails during a migration or a failover
       activeDeadlineSeconds: 43200
       template:
-        {{- include "codis.job" (dict "root" . "backups" true "command" (list "codis" "backup" "/backups" "--keep" (toString .Values.backup.keep))) | nindent 8 }}
+        {{- include "codis.job" (dict "root" . "backups" true "command" (list "codis" "backup" "/backups" "--keep" (.Values.backup.keep | default 7 | toString))) | nindent 8 }}
+{{- end }}
 ---
 # A template for Jobs that read the backups, such as a restore or a rewind. It runs the command in the variable RUN.
 apiVersion: batch/v1
@@ -24,8 +27,8 @@ spec:
     spec:
       backoffLimit: 0
       template:
-        {{- include "codis.job" (dict "root" . "backups" true "command" (list "sh" "-c" "eval \"exec ${RUN:-ls /backups}\"")) | nindent 8 }}
-{{- if not .Values.backup.existingClaim }}
+        {{- include "codis.job" (dict "root" . "backups" $volume "command" (list "sh" "-c" "eval \"exec ${RUN:-ls /backups}\"")) | nindent 8 }}
+{{- if not (or .Values.backup.to .Values.backup.existingClaim) }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -10,6 +10,12 @@
 {{- $vacate = append $vacate "--if-reachable" }}
 {{- end }}
 {{- $scale := concat (list "codis" "pod" "scale") $size }}
+{{- with $v.backup }}
+{{- if .to }}
+{{- $scale = concat $scale (list "--set" (print "backup-to=" .to) "--set" (print "backup-endpoint=" (.endpoint | default ""))) }}
+{{- $scale = concat $scale (list "--set" (print "backup-every=" (.every | default "24h")) "--set" (print "backup-keep=" (.keep | default 7))) }}
+{{- end }}
+{{- end }}
 {{- if $v.tls.secretName }}
 {{- $scale = concat $scale (list "--init" "backend-tls-ca-cert-file=/tls/ca.crt" "--init" "backend-tls-name=$(CODIS_SNI)" "--init" "backend-tls=yes") }}
 {{- end -}}

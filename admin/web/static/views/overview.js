@@ -122,5 +122,7 @@ function facts(o) {
       fact("Assigned slots", `${count(c.slots_assigned)} of 1,024`),
       fact("Migrating slots", count(c.slots_moving)),
       fact("Jobs running", count(c.jobs_running)),
+      fact("Last backup", h("span", { title: o.backup?.location ?? "" }, ago(o.backup?.at))),
+      fact("Next backup", when(o.next_backup)),
       fact("Version", o.version)));
 }
