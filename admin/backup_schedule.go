@@ -19,7 +19,7 @@ import (
 // maxBackupTime is how long a scheduled backup may run.
 const maxBackupTime = 12 * time.Hour
 
-// BackupDestination says where backups go.
+// BackupDestination is the location of scheduled backups.
 type BackupDestination struct {
 	To       string `json:"to"`
 	Endpoint string `json:"endpoint,omitempty"`

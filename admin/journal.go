@@ -197,6 +197,9 @@ func visitKeys(ctx context.Context, t redis.Target, visit func(db int, key []byt
 
 // journalPurge waits until the reachable nodes have finished, or until shortly before its timeout.
 func (o *Ops) journalPurge(ctx context.Context, who Caller, _ none) (done Notes, err error) {
+	if err := o.cfg.Store.State().CheckStart(topology.ActivityPurge); err != nil {
+		return done, err
+	}
 	for _, note := range o.expireKeys(ctx) {
 		done.Addf("%s", note)
 	}

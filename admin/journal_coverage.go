@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"codis/admin/internal/journal"
@@ -102,6 +103,9 @@ func (o *Ops) retentionLoss(ctx context.Context, who Caller, settings []topology
 				}
 			}
 		}
+	}
+	if slices.ContainsFunc(notes, func(note string) bool { return strings.Contains(note, "journal") }) {
+		notes = append(notes, "the servers' current files stay, and so do those that a recent rewind or flush protects; CODIS.JOURNAL PURGE deletes everything")
 	}
 	return notes
 }

@@ -181,7 +181,7 @@ func (o *Ops) serverRestart(ctx context.Context, who Caller, r serverRestart) (P
 	return p, err
 }
 
-// restartNotes says which version each node starts, and what an operator may expect in vain.
+// restartNotes names the version that each node starts, and the reasons why it will not use Valkey or TLS.
 func restartNotes(v fleet.View) (notes []string) {
 	for _, id := range sortedKeys(v.Reports) {
 		r := v.Reports[id]

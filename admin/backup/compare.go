@@ -90,7 +90,7 @@ func (r *rewinder) read(ctx context.Context, group int, t redis.Target, pages ch
 	}
 	defer conn.Close()
 	owned := func(db int, key []byte) bool { return r.past.claim(group, db, key) }
-	finish, err := r.readExpired(ctx, t, conn, owned, pages)
+	finish, err := r.readExpired(ctx, t, owned, func(p page) { pages <- p })
 	if err != nil {
 		return err
 	}

@@ -13,7 +13,7 @@ import (
 	"codis/admin/internal/bucket"
 )
 
-// CheckDestination writes, lists, reads and deletes a small file where c.Dir says that backups go.
+// CheckDestination writes, lists, reads and deletes a small file at the destination c.Dir.
 func CheckDestination(ctx context.Context, c Config) error {
 	name := ".codis-check-" + rand.Text()
 	if !bucket.IsURL(c.Dir) {

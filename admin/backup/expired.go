@@ -7,16 +7,15 @@ import (
 	"strconv"
 
 	"codis/migrate/fence"
-	"codis/migrate/pipeline"
 	"codis/migrate/redis"
 	"codis/router/resp"
 )
 
-// This file finds the keys that existed at a rewind's time, but have expired since.
+// This file finds the keys that existed at a former time, but have expired since.
 
-// readExpired makes a temporary server a master, and sends the selected keys that it expires to pages until the returned function is
-// called. No command lists such keys, but a master announces each one as it deletes it.
-func (r *rewinder) readExpired(ctx context.Context, t redis.Target, conn *pipeline.Conn, owned func(int, []byte) bool, pages chan<- page) (func(context.Context) error, error) {
+// readExpired makes a temporary server a master, and passes the selected keys that it expires to visit, in another goroutine, until the
+// returned function is called. No command lists such keys, but a master announces each one as it deletes it.
+func (r Rewinding) readExpired(ctx context.Context, t redis.Target, owned func(int, []byte) bool, visit func(page)) (func(context.Context) error, error) {
 	const end = fence.Prefix + "end"
 	events, err := resp.Dial(ctx, t.Options("", 0, 0))
 	if err != nil {
@@ -26,14 +25,20 @@ func (r *rewinder) readExpired(ctx context.Context, t redis.Target, conn *pipeli
 	if r.DB != nil {
 		db = strconv.Itoa(*r.DB)
 	}
+	conn, err := redis.Dial(ctx, t)
+	if err != nil {
+		events.Close()
+		return nil, err
+	}
 	_, err = events.Pipeline(ctx, []string{"PSUBSCRIBE", "__keyspace@" + db + "__:" + cmp.Or(r.Match, "*")}, []string{"SUBSCRIBE", end})
 	for _, command := range [][]string{{"CONFIG", "SET", "notify-keyspace-events", "Kxg"}, {"REPLICAOF", "NO", "ONE"}} {
 		if err == nil {
-			_, err = conn.One(ctx, command...)
+			_, err = conn.Do(ctx, command...)
 		}
 	}
 	if err != nil {
 		events.Close()
+		conn.Close()
 		return nil, err
 	}
 	done := make(chan error, 1)
@@ -42,7 +47,7 @@ func (r *rewinder) readExpired(ctx context.Context, t redis.Target, conn *pipeli
 		for {
 			event, err := events.Receive(ctx)
 			if err != nil || len(event.Array) != 4 { // a pmessage has four elements
-				pages <- p
+				visit(p)
 				done <- err
 				return
 			}
@@ -52,7 +57,7 @@ func (r *rewinder) readExpired(ctx context.Context, t redis.Target, conn *pipeli
 				continue
 			}
 			if db != p.db || len(p.values) == pageKeys {
-				pages <- p
+				visit(p)
 				p = page{db: db}
 			}
 			p.values = append(p.values, value{key: bytes.Clone(key), expired: true})
@@ -60,7 +65,8 @@ func (r *rewinder) readExpired(ctx context.Context, t redis.Target, conn *pipeli
 	}()
 	return func(ctx context.Context) error {
 		defer events.Close()
-		if _, err := conn.One(ctx, "PUBLISH", end, ""); err != nil {
+		defer conn.Close()
+		if _, err := conn.Do(ctx, "PUBLISH", end, ""); err != nil {
 			events.Close()
 		}
 		return <-done

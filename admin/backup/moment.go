@@ -1,8 +1,10 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -59,8 +61,7 @@ func (s *saver) fromJournal(ctx context.Context) (err error) {
 		if caps, err := redis.AskCapabilities(ctx, conn); err == nil && hasModuleData(caps.Modules) && group == p.parts[0].group {
 			p.warnings = append(p.warnings, "warning: module data outside keys, such as search index definitions, is not in this backup")
 		}
-		_, err = r.read(ctx, t, m, func(db int, key []byte) bool { return p.claim(group, db, key) })
-		return err
+		return r.readWithExpired(ctx, t, m, version, func(db int, key []byte) bool { return p.claim(group, db, key) })
 	}); err != nil {
 		return err
 	}
@@ -79,6 +80,27 @@ func (s *saver) fromJournal(ctx context.Context) (err error) {
 	p.warn(p.warning())
 	s.notes = append(s.notes, p.warnings...)
 	return nil
+}
+
+// readWithExpired is like read, but also writes each key that has expired since, as an empty string whose TTL has passed. Otherwise
+// rewind --exact would take it for a newer key if it still exists.
+func (r *resharder) readWithExpired(ctx context.Context, t redis.Target, m *meter, version int, owned func(int, []byte) bool) error {
+	var expired []page
+	finish, err := Rewinding{}.readExpired(ctx, t, owned, func(p page) { expired = append(expired, p) })
+	if err != nil {
+		return err
+	}
+	_, err = r.read(ctx, t, m, owned)
+	err = cmp.Or(err, finish(ctx))
+	empty := append(binary.LittleEndian.AppendUint16([]byte{0, 0}, uint16(version)), make([]byte, 8)...) // as DUMP returns it, without a checksum
+	for _, p := range expired {
+		for _, v := range p.values {
+			if err == nil {
+				err = r.add(p.db, value{key: v.key, payload: empty, expiry: 1})
+			}
+		}
+	}
+	return err
 }
 
 // newFiles returns a resharder that writes to the backup's directory, with one file for each group of an export.

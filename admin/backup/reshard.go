@@ -168,7 +168,8 @@ func (r *resharder) read(ctx context.Context, t redis.Target, m *meter, owned fu
 			case !owned(db, v.Key()):
 				orphans++
 			default:
-				return r.add(r.now[r.placement.Slot(db, v.Key())]-1, db, v)
+				payload, expiry := v.Dump()
+				return r.add(db, value{key: v.Key(), payload: payload, expiry: expiry, memory: v.Memory()})
 			}
 			return nil
 		}); err != nil {
@@ -272,17 +273,17 @@ func (r *resharder) start(version int) {
 }
 
 // add writes a key to a new file and counts it.
-func (r *resharder) add(file, db int, v mover.Value) error {
-	payload, expiry := v.Dump()
-	r.start(rdb.PayloadVersion(payload))
+func (r *resharder) add(db int, v value) error {
+	r.start(rdb.PayloadVersion(v.payload))
+	file := r.now[r.placement.Slot(db, v.key)] - 1
 	f := r.files[file]
 	count := f.Keyspace[db]
-	if count.Keys++; expiry >= 0 {
+	if count.Keys++; v.expiry >= 0 {
 		count.Expires++
 	}
 	f.Keyspace[db] = count
-	f.Keys, f.Memory = f.Keys+1, f.Memory+v.Memory()
-	return r.writers[file].Key(db, v.Key(), payload, expiry)
+	f.Keys, f.Memory = f.Keys+1, f.Memory+v.memory
+	return r.writers[file].Key(db, v.key, v.payload, v.expiry)
 }
 
 // finish adds the functions to every file and closes its writer. version is the RDB version to use if no key was written.

@@ -170,7 +170,7 @@ func (r *rewinder) prepare(ctx context.Context) (err error) {
 	if err := r.lease.prepare(ctx); err != nil {
 		return err
 	}
-	masters := &masters{Config: r.Config, evict: r.MakeRoom}
+	masters, withoutEviction := &masters{Config: r.Config, evict: r.MakeRoom}, &masters{Config: r.Config}
 	if r.dialects, err = masters.dialects(ctx); err != nil {
 		return err
 	}
@@ -193,13 +193,16 @@ func (r *rewinder) prepare(ctx context.Context) (err error) {
 	}
 	r.past.warn(r.past.warning())
 	if r.outlived.Count > 0 && r.Mode != ModeMissing {
-		r.past.warn(fmt.Sprintf("warning: %d keys stay as they are, such as %s: their former value has expired, but they have got another TTL since",
+		r.past.warn(fmt.Sprintf("warning: %d keys stay as they are, such as %s: their former value has expired, but their TTL has been extended or removed since",
 			r.outlived.Count, strings.Join(r.outlived.Examples, ", ")))
 	}
 	if r.Mode == ModeExact {
 		if err := r.step("listing the keys that were created since", func(m *meter) error { return r.findNew(ctx, m) }); err != nil {
 			return err
 		}
+	}
+	if r.MakeRoom && withoutEviction.check(ctx, r.need()) != nil {
+		r.past.warn("warning: the servers will evict other keys, and the undo command restores only the selected ones")
 	}
 	r.result.Warnings = r.past.warnings
 	return cmp.Or(masters.check(ctx, r.need()), masters.checkWritable(ctx, r.writes.total, r.deletions.total), r.checkDisks(ctx))

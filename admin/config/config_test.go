@@ -202,6 +202,7 @@ unix ""
 		t.Fatal(err)
 	}
 	want := DefaultConfig()
+	want.file = c.file
 	want.ID, want.Password, want.Pprof, want.Loops = "n7", "two words", true, 3
 	want.Join = []string{"10.0.0.1:19000", "10.0.0.2:19000"}
 	if !reflect.DeepEqual(c, want) {
@@ -325,8 +326,9 @@ func TestExample(t *testing.T) {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		got := DefaultConfig()
-		if err := got.loadFile(path, fields()); err != nil || !reflect.DeepEqual(got, DefaultConfig()) {
+		got, want := DefaultConfig(), DefaultConfig()
+		want.file = path
+		if err := got.loadFile(path, fields()); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("with %d lines: %+v, %v; want the defaults", lines, got, err)
 		}
 	}

@@ -29,6 +29,8 @@ const (
 	ActivitySitePromotion
 	// ActivityRewind is the part of a rewind that changes keys.
 	ActivityRewind
+	// ActivityPurge deletes the journal, which a running rewind needs for its undo.
+	ActivityPurge
 )
 
 // exclusions lists, for each activity, those that keep it from starting. A restore may replace an interrupted one, and a scale
@@ -44,6 +46,7 @@ var exclusions = [...]struct {
 	ActivityRotation:      {"the server password cannot be rotated", []Activity{ActivityRestore}},
 	ActivitySitePromotion: {"a site cannot be promoted", []Activity{ActivityMigration, ActivityRule, ActivityTask, ActivityRestore}},
 	ActivityRewind:        {"a rewind cannot start", []Activity{ActivityRewind}},
+	ActivityPurge:         {"the journal cannot be purged", []Activity{ActivityRewind}},
 }
 
 // CheckStart returns an error if other work keeps an activity from starting.

@@ -190,6 +190,6 @@ func (b BackupDone) apply(s *State, c Command, _ uint64) *Error {
 	return nil
 }
 
-// IsBackupDestination reports whether a setting says where backups go. A restored or imported cluster does not inherit those, since it may be a
-// copy whose backups would mix with the original's.
+// IsBackupDestination reports whether a setting is part of the destination of backups. A restored or imported cluster does not inherit
+// those, since it may be a copy whose backups would mix with the original's.
 func IsBackupDestination(name string) bool { return name == "backup-to" || name == "backup-endpoint" }

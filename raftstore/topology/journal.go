@@ -275,7 +275,7 @@ func (b FlushNote) describe(s *State) string {
 		text += fmt.Sprintf(", and %d more since", b.Repeats)
 	}
 	if !s.Rewindable() {
-		return text + "; the cluster has no complete journal, so only a backup can restore the keys"
+		return text + "; the cluster has no complete journal, so restore the keys from a backup unless codis journal still lists an earlier time"
 	}
 	return fmt.Sprintf("%s; to restore the keys, run: codis rewind --to %s%s --missing", text, FormatTime(b.At), option)
 }

@@ -28,7 +28,9 @@ func TestTLSReplicaAnnouncesItsPortToPlainMaster(t *testing.T) {
 			f.movePort()
 			binary, conf, err := f.prepare(t.Context(), f.state, *f.record)
 			if err == nil {
-				_, err = f.dir.start(System, binary.Path, func() (string, error) { return conf + fmt.Sprintln("replicaof 127.0.0.1", master.Port), nil })
+				_, err = f.dir.start(System, binary.Path, func() (string, error) {
+					return conf + fmt.Sprintln("replicaof 127.0.0.1", master.Port), f.cfg.copyCertificates(f.state, f.dir)
+				})
 			}
 			if err != nil {
 				t.Log(err)

@@ -128,6 +128,22 @@ func TestRewindOntoOlderServers(t *testing.T) {
 	}
 }
 
+func TestBackupOfATimeKnowsItsExpiredKeys(t *testing.T) {
+	t.Parallel()
+	c, dir := newCluster(t, 1, 0), filepath.Join(t.TempDir(), "backup")
+	c.do("SET", "plain", "v")
+	c.do("SET", "persisted", "v", "EX", "4")
+	c.do("SET", "expired", "v", "EX", "4")
+	then := c.moment()
+	c.do("PERSIST", "persisted")
+	resptest.WaitFor(t, "the expiry", func() bool { return c.do("EXISTS", "expired").Int == 0 })
+	c.Run("backup " + dir + " --at " + then)
+	c.wantCounts("create 0 overwrite 0 delete 0 keep 2 expired 1", "--from", dir, "--exact", "--yes")
+	fresh := nodetest.NewSite(t, 2)
+	fresh.Run("restore " + dir + " --replicas 0")
+	nodetest.WantText(t, nodetest.Flat(nodetest.Do(t, fresh.Nodes["n1"].Addr, "KEYS", "*")), "[plain ]")
+}
+
 // TestFieldTTLsSurviveAReplay replays commands on hash fields after their first TTL has passed, in a rewind and in a restart.
 func TestFieldTTLsSurviveAReplay(t *testing.T) {
 	t.Parallel()

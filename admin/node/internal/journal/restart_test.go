@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"codis/admin"
 	"codis/admin/node/internal/nodetest"
@@ -248,6 +249,10 @@ func TestLostWritesLeaveAGap(t *testing.T) {
 			return nearest != nil
 		})
 		c.rewind("--dry-run", "--to", nearest[1])
+		at, _ := time.Parse(time.RFC3339, then)
+		if gaps := c.journal().Groups[0].Gaps; !slices.ContainsFunc(gaps, func(g admin.JournalGap) bool { return g.From <= at.UnixMilli() && at.UnixMilli() <= g.Until }) {
+			t.Errorf("%s: %s is refused, but in none of the gaps %+v", name, then, gaps)
+		}
 	}
 	nodetest.WantText(t, c.Run("journal"), "files were damaged")
 	c.Refuses("rewind --from "+nodetest.KeptCopies(t, c.addr)[0].ID, "is damaged", "nothing was changed")

@@ -232,6 +232,6 @@ func TestRewindRefillsAnAlmostFullCache(t *testing.T) {
 	c.Run(fmt.Sprint("server config set maxmemory ", used*80/100, " --force"))
 	c.do("DEL", "{a}7")
 	c.Refuses("rewind --yes --match {a}7 --to "+then, "--make-room", "nothing was changed")
-	c.Run("rewind --yes --make-room --match {a}7 --to " + then)
+	nodetest.WantText(t, c.Run("rewind --yes --make-room --match {a}7 --to "+then), "will evict other keys")
 	nodetest.WantGet(t, c.addr, "{a}7", "vvvvvvv")
 }
