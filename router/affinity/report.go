@@ -1,0 +1,42 @@
+package affinity
+
+import (
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// Prefixes returns, for each key of a sample, the prefix under which a report lists it, such as "session:". That is the longest prefix
+// without an ID that a hundredth of the sample shares, or else the key's first word. It is empty for a key that starts with an ID.
+func Prefixes(sample []string) []string {
+	prefixes, counts := make([]string, len(sample)), map[string]int{}
+	for i, key := range sample {
+		prefixes[i] = narrowestPrefix(key)
+		for p := prefixes[i]; p != ""; p = parent(p) {
+			counts[p]++
+		}
+	}
+	for i, p := range prefixes {
+		for counts[p] < max(3, len(sample)/100) && strings.ContainsFunc(parent(p), unicode.IsLetter) {
+			p = parent(p)
+		}
+		prefixes[i] = p
+	}
+	return prefixes
+}
+
+// narrowestPrefix truncates a key before its first ID, or else before its last segment.
+func narrowestPrefix(key string) string {
+	key = key[:min(len(key), maxPrefixBytes)]
+	if end := strings.IndexFunc(key, func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) }); end >= 0 {
+		key = key[:end]
+	}
+	version := 0 // the length of a leading version, such as Django's ":1:"
+	if at := strings.IndexFunc(key, unicode.IsLetter); at > 0 && at <= len(":10:") && isDelimiter(rune(key[0])) && isDelimiter(rune(key[at-1])) {
+		version = at
+	}
+	if p := key[:version+len(stem(key[version:]))]; p != key || parent(p) == "" {
+		return p
+	}
+	return parent(key)
+}
