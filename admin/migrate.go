@@ -85,12 +85,12 @@ type Plan struct {
 	Seconds int64                   `json:"duration_s" resp:"duration" doc:"Estimated duration in seconds, within the rate limits"`
 }
 
-// Share is a group's slot count before and after a job. It includes the group's load when balancing by keys or memory.
+// Share is a group's slot count before and after a job. It includes the group's load unless it balances by slots.
 type Share struct {
 	ID        GroupID `json:"id"`
 	SlotsNow  int     `json:"slots_now"`
 	SlotsThen int     `json:"slots_then"`
-	LoadNow   *int64  `json:"load_now" doc:"Keys or bytes"`
+	LoadNow   *int64  `json:"load_now" doc:"Keys, bytes, or requests per minute"`
 	LoadThen  *int64  `json:"load_then"`
 }
 
@@ -143,22 +143,22 @@ func (o *Ops) migrateCount(ctx context.Context, who Caller, r migrateCount) (Mov
 // Rebalance is the request of CODIS.REBALANCE.
 type Rebalance struct {
 	Preview
-	By      By      `syntax:"[BY slots|keys|memory]" json:"by" enum:"slots,keys,memory" doc:"Balance by slots, keys or memory"`
+	By      By      `syntax:"[BY slots|keys|memory|load]" json:"by" enum:"slots,keys,memory,load" doc:"Balance by slots, keys, memory or load, which is the current request rate"`
 	Weights Weights `syntax:"[WEIGHT gid w ...]" json:"weights" doc:"Set group weights; the default is 1, and 0 drains a group"`
 	MoveOptions
 }
 
-// By is the quantity to balance: slots, keys or memory.
+// By is the quantity to balance: slots, keys, memory or load.
 type By string
 
 func (b *By) ParseArg(arg string) error {
-	for _, by := range []topology.RebalanceBy{topology.BySlots, topology.ByKeys, topology.ByMemory} {
+	for _, by := range []topology.RebalanceBy{topology.BySlots, topology.ByKeys, topology.ByMemory, topology.ByLoad} {
 		if strings.EqualFold(arg, string(by)) {
 			*b = By(by)
 			return nil
 		}
 	}
-	return operation.BadArg("BY takes slots, keys or memory")
+	return operation.BadArg("BY takes slots, keys, memory or load")
 }
 
 // Weights maps group IDs to weights. The default weight is 1, and weight 0 drains a group.
@@ -227,6 +227,9 @@ func (o *Ops) rebalance(ctx context.Context, who Caller, r Rebalance) (Moved, er
 	if err != nil {
 		return Moved{}, err
 	}
+	if in.By == topology.ByLoad && len(r.Weights) == 0 && !relievesBusiest(sharesOf(state, moves, in)) {
+		moves = nil
+	}
 	for _, id := range sortedKeys(r.Weights) {
 		if n, job := state.Bringing(id); n > 0 && r.Weights[id] == 0 {
 			checks = append(checks, migrate.Check{From: id, Name: "jobs", Result: migrate.ResultWarn,
@@ -254,6 +257,9 @@ func hasLargeUnit(s *topology.State, loads map[int]topology.GroupLoad) bool {
 
 // measure surveys the load of all groups concurrently.
 func (o *Ops) measure(ctx context.Context, s *topology.State, by topology.RebalanceBy) (map[int]topology.GroupLoad, []migrate.Check, error) {
+	if by == topology.ByLoad {
+		return o.measureRequests(ctx, s)
+	}
 	ids := sortedKeys(s.Groups)
 	loads, errs := make([]keyspace.Load, len(ids)), make([]error, len(ids))
 	var wg sync.WaitGroup

@@ -15,8 +15,8 @@ import (
 func requestOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.REQUESTS", HTTP: "requests GET /requests", Do: operation.Read((*Ops).requests),
-		Help: "Show command statistics, hot keys and slow requests",
-		About: "Covers all nodes. Commands are from the last few seconds, sorted by time spent. Hot keys are sampled over the last\n" +
+		Help: "Show the load by client, command and key, and slow requests",
+		About: "Covers all nodes. Clients and commands are from the last few seconds. Keys are sampled over at most the last\n" +
 			"minute. Slow requests exceeded the setting slowlog-log-slower-than; SLOWLOG GET shows a single node's.",
 		Examples: []string{"codis requests", "codis requests --json"},
 	}, {
@@ -34,11 +34,12 @@ type Requests struct {
 	Keys     List[router.KeyUse]      `json:"keys" doc:"Most requested keys, sampled over the last minute"`
 	Slow     List[router.SlowRequest] `json:"slow" doc:"Slow requests, newest first"`
 	Cache    router.CacheUse          `json:"cache" doc:"Statistics of hot-key-cache"`
+	Load
 }
 
-func (o *Ops) requests(ctx context.Context, _ Caller, _ none) (Requests, error) {
+func (o *Ops) requests(ctx context.Context, who Caller, _ none) (Requests, error) {
 	u := o.cfg.Usage(ctx)
-	return Requests{Commands: u.Commands, Keys: u.Keys, Slow: u.Slow, Cache: u.Cache}, nil
+	return Requests{Commands: u.Commands, Keys: u.Keys, Slow: u.Slow, Cache: u.Cache, Load: loadOf(o.cfg.Store.State(), u, who)}, nil
 }
 
 type bigKeysRequest struct {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"path"
 	"slices"
@@ -156,6 +157,13 @@ func (o *Ops) configSet(ctx context.Context, who Caller, r configSet) (done Conf
 	for i, one := range r.Settings {
 		d, _ := topology.FindSetting(one.Name)
 		r.Settings[i].Value = d.Normal(one.Value)
+		if d.Name == "" && slices.ContainsFunc(topology.ServerSettings(), func(d topology.Setting) bool { return d.Name == one.Name }) {
+			hint := "run CONFIG SET on each server"
+			if s := o.cfg.Store.State(); len(s.Fleet.Servers) > 0 || len(s.Groups) == 0 {
+				hint = fmt.Sprintf("run CODIS.SERVER.CONFIG SET %s value", one.Name)
+			}
+			return done, operation.Refuse(topology.CodeBadArg, hint, "%s is a setting of the Redis servers, not of the cluster", one.Name)
+		}
 	}
 	if err := topology.CheckSettings(r.Settings); err != nil {
 		return done, err
@@ -173,6 +181,15 @@ func (o *Ops) configSet(ctx context.Context, who Caller, r configSet) (done Conf
 		return done, err
 	}
 	done.Notes.Notes = append(unable, o.retentionLoss(ctx, who, r.Settings)...)
+	for _, one := range r.Settings {
+		if d, _ := topology.FindSetting(one.Name); d.PerUser {
+			for _, name := range sortedKeys(topology.Settings{one.Name: one.Value}.PerUser(one.Name)) {
+				if name != "default" && name != "admin" && o.User(name) == nil {
+					done.Addf("user %s does not exist; %s applies once it is created", name, one.Name)
+				}
+			}
+		}
+	}
 	return done, o.propose(ctx, who, topology.SetAll(r.Settings))
 }
 

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"codis/router/poll"
-	"codis/router/secure"
 	"codis/router/secured"
 )
 
@@ -87,7 +86,7 @@ func (r *Router) admit(conn net.Conn, at listener) {
 		defer r.accepting.Done()
 		ctx, cancel := context.WithTimeout(r.handshakes, handshakeTimeout)
 		defer cancel()
-		conn, err := secure.Accept(ctx, conn, at.tls)
+		conn, err := r.handshakeLimit.Accept(ctx, conn, at.tls)
 		if err != nil {
 			r.clients.Add(-1)
 			l.post(func() { l.warn("client refused: the TLS handshake failed", "client", s.addr, "error", err) })

@@ -308,7 +308,15 @@ func (lg *login) visibleUser(s *session) string {
 
 // adoptUsers applies new ACL rules. As in Redis, it closes the sessions of deleted users and those subscribed to
 // revoked channels.
-func (l *loop) adoptUsers() {
+func (l *loop) adoptUsers(before *routing.Users) {
+	defer func() {
+		for name := range before.ByName {
+			if l.table.Users.ByName[name] == nil {
+				delete(l.clients.Users, name)
+				l.r.quotas.Forget(name)
+			}
+		}
+	}()
 	for _, s := range l.sessions {
 		was := s.login.account
 		if was == nil {

@@ -90,8 +90,9 @@ type backend struct {
 	skipped *skipped
 	// durable is non-nil on connections whose writes wait for replicas.
 	durable *durable
-	// window limits the requests in flight if the server has an output buffer limit.
-	window window
+	window  window
+	// timing is set between the two TIME commands of dispatchTimed.
+	timing bool
 	// scripts tracks the scripts that the server is known to have.
 	scripts scripts.Loaded
 	users   scriptUsers
@@ -118,9 +119,21 @@ type backend struct {
 	unsent, missing int
 }
 
+// push registers a request as awaiting a reply. The caller queues its command next.
+func (b *backend) push(q *request) {
+	if b.l.timed != nil {
+		b.startTiming(q)
+	}
+	if b.fifo.push(q); b.fifo.len() > minPipeline {
+		if s := q.sender(); s != nil && s.pending > minPipeline {
+			s.checkShare(b)
+		}
+	}
+}
+
 // send queues one command for this connection.
 func (b *backend) send(q *request, raw []byte) {
-	b.fifo.push(q)
+	b.push(q)
 	if len(raw) >= largeRequest/2 { // see isLarge
 		b.sentLarge = true
 	}
@@ -129,7 +142,7 @@ func (b *backend) send(q *request, raw []byte) {
 		b.markDirty()
 		return
 	}
-	if len(raw) >= directRequest && b.state == backendReady && b.durable == nil && b.srv.health.OutputLimit == 0 {
+	if len(raw) >= directRequest && b.state == backendReady && b.durable == nil && b.admit() {
 		if s := b.l.inputOwner; s != nil && &raw[0] == &s.in[:1][0] {
 			b.writeWhole(s, raw)
 			return
@@ -177,21 +190,23 @@ func (b *backend) flush() {
 		if b.seal() {
 			b.writeNow(nil)
 		}
-	case b.srv.health.OutputLimit > 0 && b.key != listenerKey: // subscribers have a separate output limit
-		b.writeSome()
-	default:
+	case b.admit():
 		b.writeNow(nil)
+	default:
+		b.writeAdmitted()
 	}
 }
 
 // writeNow writes the buffered requests and raw in one system call. The connection copies any unsent remainder.
 func (b *backend) writeNow(raw []byte) {
-	b.srv.stats.BytesOut += uint64(len(b.out) + len(raw))
-	if len(b.out) > buffer.MaxPooled {
-		b.l.writeHuge(b.conn, b.out)
+	out := b.out[b.window.offset:]
+	b.window.offset, b.window.unwritten = 0, 0
+	b.srv.stats.BytesOut += uint64(len(out) + len(raw))
+	if len(out) > buffer.MaxPooled {
+		b.l.writeHuge(b.conn, out)
 		b.conn.WriteBoth(raw, nil)
 	} else {
-		b.conn.WriteBoth(b.out, raw)
+		b.conn.WriteBoth(out, raw)
 	}
 	b.l.pool.Put(b.out)
 	b.out = nil
@@ -204,6 +219,7 @@ func (b *backend) writeWhole(s *session, raw []byte) {
 	if len(b.out) > 0 {
 		b.writeNow(nil)
 	}
+	b.window.unwritten = 0
 	b.srv.stats.BytesOut += uint64(len(raw))
 	if b.conn.Give(raw) {
 		s.in = nil
@@ -318,7 +334,7 @@ func (b *backend) Readable(data []byte) {
 			b.l.pool.Retire(b.in)
 			b.in = nil
 		}
-		q, reply := b.fifo.pop(), data[used:used+n]
+		q, reply := b.pop(n), data[used:used+n]
 		took := b.l.now - q.start
 		if !q.setup {
 			b.srv.stats.Observe(took, reply)
@@ -329,9 +345,6 @@ func (b *backend) Readable(data []byte) {
 		}
 		if q.traced != nil {
 			b.srv.noteTraced(q, reply)
-		}
-		if b.window.inFlight > 0 {
-			b.window.onReply(len(reply))
 		}
 		if b.durable != nil {
 			b.take(q, reply)
@@ -347,9 +360,6 @@ func (b *backend) Readable(data []byte) {
 		}
 	}
 	b.srv.countWrites(writes)
-	if b.srv.health.OutputLimit > 0 && len(b.out) > 0 {
-		b.markDirty() // the window has room for more requests
-	}
 	b.keep(data, used)
 	if used > 0 {
 		b.splices, b.expected = last >= minSpliced && last <= maxSpliced, buffer.Expect(last)
@@ -415,7 +425,9 @@ func (b *backend) drop(err error) {
 	for q := b.fifo.pop(); q != nil; q = b.fifo.pop() {
 		q.lost = true
 		q.large = large
-		b.srv.stats.Lost[why]++
+		if !q.setup {
+			b.srv.stats.Lost[why]++
+		}
 		if b.l.now-q.start+q.waited >= b.l.slowerThan {
 			b.srv.noteSlow(q)
 		}
@@ -448,6 +460,7 @@ func lossOf(err error, sent bool) stats.Loss {
 
 // check runs on every tick. It aborts a connection that has requests in flight and made no progress for timeout.
 func (b *backend) check(timeout time.Duration) {
+	b.window.tick()
 	if b.state == backendUnrecorded && b.l.now-b.opening >= int64(b.l.table.Limits.HoldDeadline) {
 		b.refuse()
 	}
@@ -467,49 +480,4 @@ func (b *backend) check(timeout time.Duration) {
 		return
 	}
 	b.abort(errBackendTimeout)
-}
-
-// window limits the requests in flight to a server that has a client-output-buffer-limit. Many clients share one connection, so
-// their combined replies could exceed that limit. Further requests wait in backend.out.
-type window struct {
-	// inFlight is the number of requests that await a reply.
-	inFlight int
-	// largest is a slowly decaying maximum of the reply sizes.
-	largest int
-}
-
-// usualReply is the minimum size assumed for a reply, since future replies may be larger than past ones.
-const usualReply = 64 << 10
-
-func (w *window) onReply(reply int) {
-	w.inFlight--
-	w.largest = max(reply, w.largest-w.largest/1024)
-}
-
-// room returns how many more requests may be sent. The window is at least one request.
-func (w *window) room(limit int64) int {
-	return max(1, int(limit/2)/max(w.largest, usualReply)) - w.inFlight
-}
-
-// writeSome writes as many buffered requests as the window allows.
-func (b *backend) writeSome() {
-	scan := queueScanner()
-	end := 0
-	for room := b.window.room(b.srv.health.OutputLimit); room > 0 && end < len(b.out); room-- {
-		n, err := scan.Next(b.out[end:])
-		if err != nil || n == 0 {
-			panic("router: a connection's output buffer does not match its request queue")
-		}
-		end += n
-		b.window.inFlight++
-	}
-	if end == 0 {
-		return
-	}
-	rest := b.l.pool.Append(nil, b.out[end:])
-	b.out = b.out[:end]
-	b.writeNow(nil)
-	if len(rest) > 0 {
-		b.out = rest
-	}
 }

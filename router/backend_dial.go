@@ -42,10 +42,12 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 	if err != nil {
 		return err
 	}
+	began := b.l.r.cfg.Clock()
 	replies, err := client.Pipeline(ctx, []string{"CLIENT", "ID"}, []string{"MULTI"}, []string{"EXEC"})
 	if err != nil {
 		return err
 	}
+	roundTrip := b.l.r.cfg.Clock() - began
 	b.clientID = replies[0].Int
 	b.transacts = replies[1].Err() == nil && replies[2].Err() == nil
 	if b.runID, err = fetchRunID(ctx, client); err == nil && withScripts && b.l.r.scripts.Preload(ctx, client, b.runID) != nil {
@@ -67,6 +69,7 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 		return err
 	}
 	return b.l.take(conn, func(c socket) poll.Handler {
+		b.srv.noteRoundTrip(roundTrip)
 		b.opened(c)
 		return b
 	})

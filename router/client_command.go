@@ -186,6 +186,8 @@ func (c *clientCommand) parseUnblock(args [][]byte) (refusal []byte) {
 	c.ids = map[int64]bool{id: true}
 	c.act = func(s *session) string {
 		switch {
+		case s.writes.waiting != nil:
+			s.writes.waiting.unblock(withError)
 		case s.blocked == nil:
 			return ""
 		case withError:

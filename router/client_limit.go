@@ -75,8 +75,11 @@ func isLocal(conn net.Conn) bool {
 	return false
 }
 
-// limit recomputes whether the session's commands need an access check.
+// limit recomputes whether the session's commands need an access check, and which user's limits apply.
 func (s *session) limit() {
+	if s.conn != nil { // otherwise the session is not on its loop yet
+		s.updateQuota()
+	}
 	s.limited = s.login.user == userNone || s.reserved || s.subs.active() || s.discovery.port != clientPort || s.login.account != nil && !s.login.account.Free()
 }
 

@@ -99,8 +99,7 @@ func spliceable(q *request) bool {
 // startSplice diverts the rest of a large bulk reply into a pipe. b.in holds the reply's head.
 func (b *backend) startSplice() {
 	missing := b.scan.Need() - len(b.in)
-	if b.in[0] != '$' || len(b.in) > peekSize || missing < minSpliced || missing > maxSpliced || !spliceable(b.fifo.peek()) ||
-		b.durable != nil || b.srv.health.OutputLimit > 0 {
+	if b.in[0] != '$' || len(b.in) > peekSize || missing < minSpliced || missing > maxSpliced || !spliceable(b.fifo.peek()) || b.durable != nil {
 		return
 	}
 	if _, ok := b.fifo.peek().sess.conn.(*poll.Conn); !ok {
@@ -121,7 +120,7 @@ func (b *backend) finishSplice(p *poll.Pipe) bool {
 	if !spliceable(q) || q.sess.head != q || q.needsLease && !b.l.leased() {
 		return false
 	}
-	b.fifo.pop()
+	b.pop(p.Len())
 	b.srv.stats.BytesIn += uint64(p.Len())
 	took := b.l.now - q.start
 	b.srv.stats.Observe(took, nil)
@@ -145,7 +144,7 @@ func (s *session) splice(p *poll.Pipe) {
 	if len(s.out) > 0 {
 		s.writeNow(nil)
 	}
-	s.l.stats.BytesOut += uint64(p.Len())
+	s.countOutput(p.Len())
 	s.conn.(*poll.Conn).Pass(p)
 	s.checkOutput()
 }

@@ -194,7 +194,8 @@ func (s *session) description(cmd *command.Command, args [][]byte) func(context.
 
 const (
 	configSetText = "-ERR CONFIG SET is not supported by this proxy, except for notify-keyspace-events: " +
-		"use CODIS.CONFIG SET for cluster settings, or run CONFIG SET directly on a server\r\n"
+		"for a Redis setting such as maxmemory-policy, use CODIS.SERVER.CONFIG SET (on external servers, run CONFIG SET on each); " +
+		"for a setting of the proxy, use CODIS.CONFIG SET\r\n"
 )
 
 // configSet handles CONFIG SET notify-keyspace-events, which some libraries send on startup. It changes the cluster setting; see

@@ -2,6 +2,7 @@ package router
 
 import (
 	"log/slog"
+	"maps"
 	"time"
 
 	"codis/raftstore/topology"
@@ -9,6 +10,7 @@ import (
 	"codis/router/internal/hotkeys"
 	"codis/router/internal/routing"
 	"codis/router/internal/stats"
+	"codis/router/internal/users"
 	"codis/router/poll"
 	"codis/router/resp"
 	"codis/router/secured"
@@ -69,6 +71,12 @@ type loop struct {
 	warnedAt int64
 	warnings int
 
+	// clients counts the use by user and client. reportedTraffic is the loop's traffic in bytes when all sessions last reported to it.
+	clients         stats.Clients
+	reportedTraffic uint64
+	// throttled lists the sessions that wait for each user's request rate, and under nil those that wait for user-max-connections.
+	// It is nil unless serveQuotas is scheduled.
+	throttled map[*users.Quota][]*session
 	// sampler collects hot keys for Usage.
 	sampler hotkeys.Sampler
 	tracer  tracer
@@ -95,6 +103,9 @@ type loop struct {
 	keys           []int
 	// inputOwner is the session whose input buffer holds nothing but the current request, see backend.writeWhole.
 	inputOwner *session
+	// timed is the session during dispatchTimed. timing is its measurement, once it has queued something.
+	timed  *session
+	timing *timing
 }
 
 func newLoop(r *Router, index int) (*loop, error) {
@@ -212,7 +223,7 @@ func (l *loop) adopt(t *routing.Table) {
 	l.tracker.adopt(t)
 	first := l.table.Epoch == 0 && t.Epoch > 0
 	relocated := l.table.Layout != t.Layout
-	renewed := l.table.Users != t.Users
+	renewed := l.table.Users != t.Users && l.table.Users != nil
 	previous := l.table
 	l.table = t
 	known := l.byTarget
@@ -242,7 +253,12 @@ func (l *loop) adopt(t *routing.Table) {
 	l.adoptRoles(t)
 	l.adoptRecords(t)
 	if renewed { // after the servers, because closing a blocked client serves the next one
-		l.adoptUsers()
+		l.adoptUsers(previous.Users)
+	}
+	if !maps.Equal(previous.Limits.UserRequests, t.Limits.UserRequests) {
+		for _, s := range l.sessions {
+			s.updateQuota()
+		}
 	}
 	for _, gone := range known {
 		gone.retired = true
@@ -298,6 +314,8 @@ func (l *loop) tick(posted time.Time) {
 	l.tracker.broadcast.check()
 	if l.ticks%rateTicks == 0 {
 		l.r.served[l.index].Store(l.stats.Totals(l.serverStats, l.hot.len()))
+		l.reportSessions()
+		l.clients.NextSecond(l.now)
 	}
 	if l.ticks%trimTicks == 0 {
 		l.pool.Trim()
@@ -325,6 +343,8 @@ func (l *loop) closeIdleClients() {
 		case s.head != nil || s.subs.active() || s.monitor != nil:
 		case limit > 0 && idle > limit, s.reserved && idle > int64(reservedIdle) && !s.leaveReserve():
 			s.close()
+		case !s.quota.seated && s.pause == 0 && idle > int64(seatWait):
+			s.awaitSeat()
 		}
 	}
 }

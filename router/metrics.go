@@ -57,7 +57,7 @@ func (r *Router) bufferBytes() (sum int64) {
 
 // snapshot copies the statistics of all loops.
 func (r *Router) snapshot(ctx context.Context) (*stats.Snapshot, error) {
-	v := &stats.Snapshot{Servers: make(map[string]*stats.ServerSnapshot)}
+	v := &stats.Snapshot{Servers: make(map[string]*stats.ServerSnapshot), Users: map[string]stats.Use{}, UserConnections: map[string]int{}}
 	return v, r.eachLoop(ctx, func(l *loop) {
 		v.Add(&l.stats, l.serverStats)
 		for _, s := range l.servers {
@@ -65,6 +65,9 @@ func (r *Router) snapshot(ctx context.Context) (*stats.Snapshot, error) {
 		}
 		for _, s := range l.sessions {
 			s.count(v)
+		}
+		for name, use := range l.clients.Users {
+			v.Users[name] = v.Users[name].Plus(use)
 		}
 		v.BlockingKeys += len(l.blocker.queues)
 		v.Tracking += l.tracker.clients
@@ -87,6 +90,9 @@ func (s *server) countConns(v *stats.ServerSnapshot) {
 
 func (s *session) count(v *stats.Snapshot) {
 	v.Clients[s.state()]++
+	if s.report(); s.quota.user != nil {
+		v.UserConnections[s.quota.user.Name]++
+	}
 	v.MaxInput, v.MaxOutput = max(v.MaxInput, cap(s.in)), max(v.MaxOutput, s.unsent)
 	if s.blocked != nil && s.blocked.waiting { // a client's first attempt does not count as blocked
 		if v.Blocked++; s.blocked.timer != nil {

@@ -124,6 +124,11 @@ func (s *session) newRequest(cmd *command.Command) *request {
 	q.muted = s.muted()
 	q.needsLease = s.l.needsLease(cmd)
 	q.readonly, q.unconfirmed = cmd.Flags.Has(command.FlagReadonly), s.l.ifUnconfirmed(cmd, alwaysError)
+	if cmd.Flags&(command.FlagWrite|command.FlagTakes) != command.FlagWrite {
+		q.values = 1
+	}
+	s.cost.wait--
+	s.used.ServerNanos += s.cost.nanos
 	if s.waitsSince != 0 {
 		q.waited = s.l.now - s.waitsSince
 	}
@@ -253,12 +258,9 @@ func (w *rewrite) prepare(b *backend, original []byte) []byte {
 
 const pingFrame = "*1\r\n$4\r\nPING\r\n"
 
-// expectReply registers a request as awaiting a reply. The caller includes its command in the next send.
-func (b *backend) expectReply(q *request) { b.fifo.push(q) }
-
 // beginCommand queues a command that the caller completes with appendArg. size bounds the encoded arguments.
 func (b *backend) beginCommand(q *request, name []byte, args, size int) {
-	b.fifo.push(q)
+	b.push(q)
 	b.out = resp.AppendBulk(resp.AppendArray(b.l.pool.Grow(b.out, 64+len(name)+size), 1+args), name)
 	b.markDirty()
 }
@@ -358,7 +360,7 @@ func (s *session) writeShared(shared *poll.Shared, part []byte) {
 	if len(s.out) > 0 {
 		s.writeNow(nil)
 	}
-	s.l.stats.BytesOut += uint64(len(part))
+	s.countOutput(len(part))
 	s.conn.WriteShared(shared, part)
 	s.checkOutput()
 }

@@ -74,7 +74,7 @@ func (s *session) flush() {
 
 // writeNow writes the buffered replies and reply in one system call. The connection copies any unsent remainder.
 func (s *session) writeNow(reply []byte) {
-	s.l.stats.BytesOut += uint64(len(s.out) + len(reply))
+	s.countOutput(len(s.out) + len(reply))
 	if s.l.pool.IsRetired(reply) {
 		s.conn.WriteBoth(s.out, nil)
 		s.l.writeHuge(s.conn, reply)
@@ -84,6 +84,11 @@ func (s *session) writeNow(reply []byte) {
 	s.l.pool.Put(s.out)
 	s.out = nil
 	s.checkOutput()
+}
+
+func (s *session) countOutput(n int) {
+	s.l.stats.BytesOut += uint64(n)
+	s.used.BytesOut += int64(n)
 }
 
 // checkOutput updates the count of unsent bytes. It closes a client that exceeds a limit, and pauses one that is not reading.
@@ -146,7 +151,7 @@ func (s *session) forget() {
 	for q := s.head; q != nil; {
 		next := q.next
 		q.next = nil
-		q.sess = nil
+		q.sess, q.origin = nil, s
 		if q.join != nil {
 			s.l.splitter.dropReplies(q.join)
 		}
@@ -162,7 +167,7 @@ func (s *session) forget() {
 	s.txn.reset(s)
 	s.l.tracker.disable(s)
 	s.l.pubsub.leaveAll(s)
-	s.monitor = nil
+	s.monitor, s.writes.waiting = nil, nil
 	s.l.pool.Put(s.out)
 	s.l.pool.Put(s.in)
 	s.out, s.in, s.inPos = nil, nil, 0
@@ -180,6 +185,7 @@ func (s *session) Closed(error) {
 		s.l.returnScanner(s.scan)
 		s.scan = nil
 	}
+	s.leaveQuota()
 	delete(s.l.sessions, s.id)
 	s.l.r.clients.Add(-1)
 }

@@ -34,6 +34,8 @@ type request struct {
 	next *request
 	// sess is the client's session. It is nil for a part, and after the client has disconnected.
 	sess *session
+	// origin stands in for sess after the client has disconnected, and in a part of a split transaction. See sender.
+	origin *session
 	// then is an optional callback that receives the reply instead of the session.
 	then func(l *loop, q *request, reply []byte)
 	// matches is optional, and reports whether a reply can be this request's. If not, the server has omitted one.
@@ -73,7 +75,13 @@ type request struct {
 	setup bool
 	// anyKey is set while a script may write keys outside its slots.
 	anyKey bool
-	also   uint32
+	// timed is set if the request must be written together with the TIME before it.
+	timed bool
+	also  uint32
+	// values is the number of stored values that the reply may contain.
+	values uint32
+	// expected is the size that the backend's window assumes for the reply, or 0 if it does not count the request.
+	expected int
 	// slots lists the slots in which the request counts as in flight.
 	slots []uint16
 	// waited is the time spent paused before dispatch, in nanoseconds.
@@ -82,6 +90,7 @@ type request struct {
 	traced *traced
 	// slow is non-nil if the request belongs in the slow log, which shows head[:headLen].
 	slow    *slow
+	queues  uint64 // see slowlog.Entry.Queues
 	headLen uint8
 	head    *[slowlog.HeadSize]byte // a reused pointer, which is cheaper than clearing an array
 }
@@ -92,6 +101,14 @@ func (q *request) whole() *request {
 		return q.parent
 	}
 	return q
+}
+
+// sender returns the session that has caused the request, which may be closed, or nil for an internal request.
+func (q *request) sender() *session {
+	if q = q.whole(); q.sess != nil {
+		return q.sess
+	}
+	return q.origin
 }
 
 // maxKeptSlots bounds the slots capacity that a freed request retains.
@@ -215,11 +232,14 @@ func (f *fifo) peek() *request {
 	return f.ring[f.head]
 }
 
+// at returns the ith oldest request.
+func (f *fifo) at(i int) *request { return f.ring[(f.head+i)&(len(f.ring)-1)] }
+
 // all yields the requests, oldest first.
 func (f *fifo) all() iter.Seq[*request] {
 	return func(yield func(*request) bool) {
 		for i := range f.size {
-			if !yield(f.ring[(f.head+i)&(len(f.ring)-1)]) {
+			if !yield(f.at(i)) {
 				return
 			}
 		}

@@ -40,7 +40,9 @@ import (
 	"codis/router/internal/scripts"
 	"codis/router/internal/slowlog"
 	"codis/router/internal/stats"
+	"codis/router/internal/users"
 	"codis/router/password"
+	"codis/router/secure"
 )
 
 const (
@@ -175,12 +177,15 @@ type Router struct {
 	// pubsubQueries is a semaphore, see maxPubSubQueries.
 	pubsubQueries chan struct{}
 	// served[i] holds loop i's latest totals for Figures.
-	served   []atomic.Pointer[stats.Totals]
-	rates    stats.Window
-	slowLog  slowlog.Log
-	writes   stats.AckedWrites
-	draining atomic.Bool
-	failures password.Failures
+	served  []atomic.Pointer[stats.Totals]
+	rates   stats.Window
+	slowLog slowlog.Log
+	// investigating is set while a goroutine looks for the blockers among the slow requests.
+	investigating atomic.Bool
+	quotas        users.Quotas
+	writes        stats.AckedWrites
+	draining      atomic.Bool
+	failures      password.Failures
 	// hadLease is set once this process has acquired a lease.
 	hadLease atomic.Bool
 	// newLease is signaled each time that it acquires one.
@@ -207,6 +212,7 @@ type Router struct {
 	// handshakes is the context of TLS handshakes. It is canceled when the listeners close.
 	handshakes       context.Context
 	cancelHandshakes context.CancelFunc
+	handshakeLimit   *secure.Handshakes
 	// accepting tracks the goroutines that accept clients or run TLS handshakes. They are stopped first.
 	accepting sync.WaitGroup
 	// running counts the loops' goroutines, which stop last.
@@ -253,6 +259,7 @@ func New(cfg Config, admin Admin) (*Router, error) {
 	r.drainedEpochs = make([]uint64, cfg.Loops)
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.handshakes, r.cancelHandshakes = context.WithCancel(r.ctx)
+	r.handshakeLimit = secure.NewHandshakes(max(1, runtime.GOMAXPROCS(0)/3))
 	r.table.Store(routing.NewTable(r.state, nil, r.location()))
 	r.nodes.Store(&nodes{Nodes: door.NewNodes(nil)})
 	for i := range cfg.Loops {
@@ -473,6 +480,12 @@ func (r *Router) tick(ctx context.Context) {
 		}
 		if ticks%rateTicks == rateTicks/2 { // half-way between two samples of the loops
 			r.rates.Sample(now, r.served)
+			if servers := r.slowLog.Suspected(); len(servers) > 0 && !r.investigating.Swap(true) {
+				r.spawn(func(ctx context.Context) {
+					defer r.investigating.Store(false)
+					r.findBlockers(ctx, servers)
+				})
+			}
 		}
 	}
 }

@@ -41,6 +41,10 @@ type server struct {
 	role                routing.Role
 	recordedID, refused string
 	health              Health
+	// roundTrip is the shortest time that the server has taken to answer, in nanoseconds.
+	roundTrip int64
+	// deniesTime is set if the server refuses the command TIME.
+	deniesTime bool
 	// unsettled lists the connections aborted with requests in flight. reaper kills them on the server, and is nil when idle.
 	unsettled []unsettledConn
 	reaper    *reaper

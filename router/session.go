@@ -39,6 +39,10 @@ const (
 	pauseBackground pause = 1 << iota
 	// pausePipeline waits for room in the pipeline window.
 	pausePipeline
+	// pauseShare waits until the session has less than its share of a server connection.
+	pauseShare
+	// pauseQuota waits for the limits of the session's user.
+	pauseQuota
 	// pauseOutput waits for the client to read its replies.
 	pauseOutput
 	// pauseDelay is the penalty for a wrong password.
@@ -106,6 +110,10 @@ type session struct {
 	joining, sent int
 	// charged is the session's contribution to account.state.
 	charged int
+	cost    cost
+	quota   quota
+	// used is what the connection has consumed, and reported is the part of it that loop.clients has.
+	used, reported stats.Use
 
 	sessionState
 	// waitsSince is when the next request was first paused, or 0.
@@ -155,6 +163,7 @@ func (s *session) opened(c socket) {
 	s.replySize = firstReply
 	s.created, s.active = s.l.now, s.l.now
 	s.l.sessions[s.id] = s
+	s.updateQuota()
 	s.l.stats.Accepted++
 	if d := s.l.table.Limits.KeepAlive; d > 0 {
 		c.SetKeepAlive(max(1, int(d.Seconds())))
@@ -190,6 +199,7 @@ func (s *session) need() int {
 func (s *session) Readable(data []byte) {
 	s.active = s.l.now
 	s.l.stats.BytesIn += uint64(len(data))
+	s.used.BytesIn += int64(len(data))
 	defer s.l.memory.check()
 	if s.pause&pauseClosing != 0 {
 		return
@@ -281,9 +291,10 @@ func (s *session) consume(buf []byte) (used int) {
 	scan.Limits = l.scanLimits(user != userNone)
 	defer s.l.memory.charge(s)
 	for used != inputReplaced && used < len(buf) && s.pause == 0 {
-		if l.hot != nil && scan.Need() == 0 {
+		if l.hot != nil && scan.Need() == 0 && !s.quota.checked {
 			if n := l.hot.repeat(s, buf[used:]); n > 0 {
 				used += n
+				s.used.Requests++
 				continue
 			}
 		}
@@ -303,6 +314,10 @@ func (s *session) consume(buf []byte) (used int) {
 		args := scan.Args()
 		if len(args) == 0 {
 			continue
+		}
+		if s.quota.checked && !s.admitRequest(args) {
+			used -= n
+			break
 		}
 		if scan.Inline() {
 			l.frame = resp.AppendCommand(l.frame[:0], args...)
@@ -324,7 +339,11 @@ func (s *session) consume(buf []byte) (used int) {
 			if n > poll.ReadSize && n == len(buf) && s.in != nil && &frame[0] == &s.in[:1][0] {
 				l.inputOwner = s
 			}
-			taken = s.dispatch(args, frame)
+			if s.cost.wait > 0 {
+				taken = s.dispatch(args, frame)
+			} else {
+				taken = s.dispatchTimed(args, frame)
+			}
 			l.inputOwner = nil
 		}
 		if !taken {
@@ -334,7 +353,7 @@ func (s *session) consume(buf []byte) (used int) {
 			}
 			break
 		}
-		if n > smallRequest {
+		if s.used.Requests++; n > smallRequest {
 			s.noteSize(args, n)
 		}
 		if s.waitsSince != 0 {
@@ -435,6 +454,9 @@ func (s *session) pop() {
 	s.startWork()
 	if s.pause&pauseReplies != 0 && s.pending == 0 {
 		s.unpause(pauseReplies)
+	}
+	if s.pause&pauseShare != 0 && s.pending <= s.cost.resumeAt {
+		s.unpause(pauseShare)
 	}
 	s.shelved -= len(q.reply)
 	s.sent -= q.size

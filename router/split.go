@@ -168,6 +168,7 @@ func (sp *splitter) split(s *session, cmd *command.Command, args [][]byte, frame
 		q := s.newRequest(cmd)
 		l.hot.fillMisses(s, q)
 		l.enterAll(q, slots)
+		q.values *= uint32(pieces[0].keys)
 		pieces[0].b.send(q, frame)
 		l.tracker.trackPart(s, q, pieces[0].b, cmd, args, func(int) bool { return true })
 		return true
@@ -233,6 +234,7 @@ func (sp *splitter) sendPieces(s *session, cmd *command.Command, args [][]byte, 
 		}
 		part := sp.newPart(q, i)
 		l.tracker.trackPart(s, part, b, cmd, args, func(k int) bool { return int(order[k]) == i })
+		part.values = q.values * uint32(pieces[i].keys)
 		b.beginCommand(part, args[0], pieces[i].keys*cmd.Step, pieces[i].size)
 	}
 	for k, part := range order {

@@ -1,7 +1,10 @@
 package router
 
 import (
+	"context"
 	"math/rand/v2"
+	"slices"
+	"sync"
 	"time"
 
 	"codis/router/command"
@@ -100,11 +103,29 @@ func (s *server) noteSlow(q *request) {
 	took := l.now - q.start
 	whole.slow = &slow{replied: l.now, entry: slowlog.Entry{
 		At: time.Now().Add(-time.Duration(took + whole.waited)), Queued: time.Duration(whole.waited),
-		Server: time.Duration(took), Addr: s.Addr,
+		Server: time.Duration(took), Addr: s.Addr, Lost: q.lost, Queues: whole.queues,
 	}}
-	if who := whole.sess; who != nil {
-		whole.slow.entry.Client, whole.slow.entry.Name = who.addr, who.name
+	if who := q.sender(); who != nil {
+		whole.slow.entry.Client, whole.slow.entry.Name, whole.slow.entry.User = who.addr, who.name, who.login.name()
+		who.cost.wait -= took / timedEvery // the session's requests may have become expensive
 	}
+}
+
+// findBlockers asks the given servers which of the slow requests have blocked them.
+func (r *Router) findBlockers(ctx context.Context, servers []string) {
+	var wg sync.WaitGroup
+	t := r.table.Load()
+	for i, at := range t.Targets {
+		if t.Health[i].Usable && slices.Contains(servers, at.Addr) {
+			wg.Go(func() {
+				if server, err := r.dialTool(ctx, at, 0); err == nil {
+					defer server.Close()
+					r.slowLog.Investigate(ctx, at.Addr, server, r.connName())
+				}
+			})
+		}
+	}
+	wg.Wait()
 }
 
 // logSlow adds a slow request to the log after its reply is sent.

@@ -12,6 +12,7 @@ import (
 	"codis/router/command"
 	"codis/router/internal/cursor"
 	"codis/router/internal/routing"
+	"codis/router/internal/slowlog"
 	"codis/router/resp"
 )
 
@@ -402,6 +403,7 @@ func (t *txState) finishExec(s *session, q *request) func(reply []byte) {
 func (tx *transaction) send(b *backend, q *request, commands []int, done func(l *loop, reply []byte)) {
 	l := b.l
 	q.also, q.transaction, q.unconfirmed = uint32(max(len(commands), 1)-1), true, tx.ifUnconfirmed(l, commands)
+	q.values = uint32(len(commands))
 	var refusal []byte
 	queuedReply := func(l *loop, part *request, reply []byte) {
 		if refusal == nil && !part.lost && resp.IsError(reply) { // after a lost reply, the transaction may have run
@@ -416,6 +418,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 	}
 	var flushes []flush
 	for _, i := range commands {
+		q.queues |= slowlog.Bit(tx.commands[i].cmd)
 		if f := tx.commands[i].flush; f != nil {
 			flushes = append(flushes, *f)
 			f.mark(b)
@@ -426,7 +429,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 	for range 1 + len(commands) + len(edits.hidden) {
 		part := l.newRequest(nil, 0)
 		part.readonly, part.transaction, part.then = true, true, queuedReply
-		b.expectReply(part)
+		b.push(part)
 	}
 	for _, i := range commands {
 		if slot := tx.commands[i].slot; slot != noSlot && !slices.Contains(q.slots, uint16(slot)) {

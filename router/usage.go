@@ -5,6 +5,9 @@ import (
 	"context"
 	"encoding/json"
 	"slices"
+
+	"codis/raftstore/topology"
+	"codis/router/affinity"
 )
 
 const (
@@ -28,6 +31,31 @@ type Usage struct {
 	// Keyed is the rate of requests with keys, and Ruled is that of each co-location rule by name, by sampling.
 	Keyed float64
 	Ruled map[string]float64
+	// Clients covers the last seconds, sorted by server time.
+	Clients []ClientUse
+	// Prefixes are the most requested key prefixes, by sampling.
+	Prefixes []PrefixUse
+	// Slots has the requests per second of each slot, by sampling.
+	Slots []float64
+	// Blockers lists the requests that have blocked a server in the last hour, longest first.
+	Blockers []Blocker
+}
+
+// PrefixUse holds the estimated request rate of the keys with one prefix.
+type PrefixUse struct {
+	Key       string  `json:"key" doc:"the prefix, followed by an asterisk"`
+	PerSecond float64 `json:"per_second" doc:"estimated requests per second"`
+}
+
+// Blocker is a request that is in its server's own slow log. All other requests to that server had to wait for it.
+type Blocker struct {
+	At        int64    `json:"at" doc:"Unix milliseconds"`
+	Args      []string `json:"args" doc:"the beginning of the request"`
+	RanMicros int64    `json:"ran_us" doc:"execution time on the server, in microseconds"`
+	Server    string   `json:"server"`
+	User      string   `json:"user" doc:"empty if the client has connected directly to the server"`
+	Client    string   `json:"client" doc:"the client's address"`
+	Name      string   `json:"name" doc:"the client's name"`
 }
 
 // CommandUse holds a command's rate and mean latency.
@@ -79,7 +107,8 @@ func (r *Router) Usage(ctx context.Context) Usage {
 }
 
 // usage returns the usage of this node.
-func (r *Router) usage(ctx context.Context) (u Usage) {
+func (r *Router) usage(ctx context.Context) Usage {
+	var u Usage
 	if recent, over := r.rates.Recent(); over > 0 {
 		u.Cache = CacheUse{recent.HotKeys, float64(recent.HotReads) / over.Seconds(), float64(recent.HotDrops) / over.Seconds()}
 		for cmd := range r.commands.Catalog().All() {
@@ -97,12 +126,29 @@ func (r *Router) usage(ctx context.Context) (u Usage) {
 			ServerMicros: e.Server.Microseconds(), ReplyMicros: e.Reply.Microseconds(), Server: e.Addr, Client: e.Client, Node: r.cfg.NodeID,
 		})
 	}
-	_ = r.eachLoop(ctx, func(l *loop) {
+	for _, e := range r.slowLog.Blockers() {
+		u.Blockers = append(u.Blockers, Blocker{At: e.At.UnixMilli(), Args: e.Args, RanMicros: e.Ran.Microseconds(), Server: e.Addr, User: e.User, Client: e.Client,
+			Name: e.Name[:min(len(e.Name), maxClientText)]})
+	}
+	u.Slots = make([]float64, topology.SlotCount)
+	var sample []string
+	var rates []float64
+	err := r.eachLoop(ctx, func(l *loop) {
+		keys, each := l.sampler.Keys(l.now)
+		sample, rates = append(sample, keys...), append(rates, slices.Repeat([]float64{each}, len(keys))...)
+		l.sampler.AddSlotRates(l.now, u.Slots)
+		u.Clients = append(u.Clients, l.clientUse()...)
 		for name, rate := range l.sampler.Rates(l.now) {
 			u.Keys = append(u.Keys, KeyUse{name.Key, name.Slot, rate})
 		}
 		u.addRuled(l.sampler.RuleRates(l.now))
 	})
+	if err != nil { // a loop may still write to u
+		return Usage{Slots: make([]float64, topology.SlotCount)}
+	}
+	for i, prefix := range affinity.Prefixes(sample) {
+		u.Prefixes = append(u.Prefixes, PrefixUse{prefix + "*", rates[i]})
+	}
 	u.sort()
 	return u
 }
@@ -110,6 +156,10 @@ func (r *Router) usage(ctx context.Context) (u Usage) {
 // add adds another node's usage.
 func (u *Usage) add(o Usage) {
 	u.Commands, u.Slow, u.Keys = append(u.Commands, o.Commands...), append(u.Slow, o.Slow...), append(u.Keys, o.Keys...)
+	u.Clients, u.Prefixes, u.Blockers = append(u.Clients, o.Clients...), append(u.Prefixes, o.Prefixes...), append(u.Blockers, o.Blockers...)
+	for slot := range min(len(u.Slots), len(o.Slots)) {
+		u.Slots[slot] += o.Slots[slot]
+	}
 	u.addRuled(o.Keyed, o.Ruled)
 	u.Cache.Keys += o.Cache.Keys
 	u.Cache.ReadsPerSecond += o.Cache.ReadsPerSecond
@@ -147,6 +197,16 @@ func (u *Usage) sort() {
 		return cmp.Or(cmp.Compare(b.PerSecond, a.PerSecond), cmp.Compare(a.Key, b.Key))
 	})
 	u.Keys = u.Keys[:min(len(u.Keys), maxKeys)]
+	u.Clients = mergeClients(u.Clients)
+	u.Prefixes = merged(u.Prefixes, func(p PrefixUse) string { return p.Key }, func(a, b PrefixUse) PrefixUse { return PrefixUse{a.Key, a.PerSecond + b.PerSecond} })
+	slices.SortFunc(u.Prefixes, func(a, b PrefixUse) int {
+		return cmp.Or(cmp.Compare(b.PerSecond, a.PerSecond), cmp.Compare(a.Key, b.Key))
+	})
+	u.Prefixes = u.Prefixes[:min(len(u.Prefixes), maxKeys)]
+	slices.SortFunc(u.Blockers, func(a, b Blocker) int { return cmp.Compare(b.RanMicros, a.RanMicros) })
+	// Every node that had to wait reports the request of a direct client.
+	u.Blockers = slices.CompactFunc(u.Blockers, func(a, b Blocker) bool { return a.RanMicros == b.RanMicros && a.Client == b.Client })
+	u.Blockers = u.Blockers[:min(len(u.Blockers), maxKeys)]
 }
 
 // merged combines the elements that have the same name.

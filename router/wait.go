@@ -28,7 +28,11 @@ const allGroups = groupSet(math.MaxUint64)
 func setOf(group int) groupSet { return 1 << (group & 63) }
 
 // writeSet has the groups that a session has written to, and those that may have lost its writes.
-type writeSet struct{ groups, doubted groupSet }
+type writeSet struct {
+	groups, doubted groupSet
+	// waiting is the session's WAIT in progress, or nil.
+	waiting *wait
+}
 
 // doubtWrites marks earlier writes to these groups as possibly lost, because the master process has changed.
 func (l *loop) doubtWrites(groups groupSet) {
@@ -40,6 +44,8 @@ func (l *loop) doubtWrites(groups groupSet) {
 // wait is a WAIT or WAITAOF in progress.
 type wait struct {
 	q *request
+	// backends has a dedicated connection to each master.
+	backends []*backend
 	// wanted holds the requested counts, and least holds the lowest counts that any master has returned. Both list numlocal
 	// (WAITAOF only), then numreplicas.
 	wanted, least []int64
@@ -96,6 +102,7 @@ func (ws *writeSet) wait(s *session, cmd *command.Command, args [][]byte) (taken
 		return true
 	}
 	w.q, w.missing = s.suspend(cmd, requestBackground), len(at)
+	w.backends, ws.waiting = at, w
 	for i := range w.least {
 		w.least[i] = math.MaxInt64
 	}
@@ -212,7 +219,23 @@ func (w *wait) onReply(b *backend, reply []byte, listed []routing.Replica) {
 	if reply = w.refusal; reply == nil {
 		reply = w.reply()
 	}
+	if s := w.q.sess; s != nil {
+		s.writes.waiting = nil
+	}
 	l.wake(w.q, reply)
+}
+
+// unblock ends the wait as if it had timed out, or with an error (CLIENT UNBLOCK). If a server does not cooperate, that takes up to waitStep.
+func (w *wait) unblock(withError bool) {
+	if withError {
+		w.refusal = []byte(unblockedText)
+	}
+	for _, b := range w.backends {
+		w.until = b.l.now
+		if shared, err := b.srv.ready(0); err == nil && b.owner == w.q.sess && b.clientID != 0 {
+			shared.sendInternal(string(resp.AppendCommandStrings(nil, "CLIENT", "UNBLOCK", strconv.FormatInt(b.clientID, 10))))
+		}
+	}
 }
 
 func (w *wait) reply() []byte {

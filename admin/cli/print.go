@@ -249,7 +249,7 @@ func (s *session) printMoved(m admin.Moved, by string) error {
 		moves = append(moves, []string{span(move.Start, move.End), fmt.Sprint(move.Len()), fmt.Sprint(move.From), fmt.Sprint(move.To)})
 	}
 	groups := [][]string{{"GROUP", "SLOTS NOW", "AFTER"}}
-	load := map[string]func(*int64) string{"keys": optional[int64], "memory": size}[by]
+	load := map[string]func(*int64) string{"keys": optional[int64], "memory": size, "load": perMinute}[by]
 	if load != nil {
 		groups[0] = append(groups[0], strings.ToUpper(by)+" NOW", "AFTER")
 	}

@@ -123,6 +123,9 @@ func (v View) Scale(r Scale) (Change, error) {
 	if first {
 		databases, _ := s.Databases()
 		l.Password, l.Databases, l.Task.PriorReplicas = cmp.Or(l.Password, rand.Text()), databases, l.Replicas
+		config := lazyFreeing()
+		maps.Copy(config, l.Config)
+		l.Config = config
 	}
 	if l.Config["maxmemory"] == "" {
 		l = configured(l, topology.SettingSet{Name: "maxmemory", Value: v.defaultMaxMemory()})
@@ -184,6 +187,12 @@ func (v View) memoryShare() (least int64) {
 		}
 	}
 	return least
+}
+
+// lazyFreeing returns the settings with which a cluster's first managed servers start. Otherwise deleting a large key would block all clients.
+// They are not the defaults, because an upgrade does not change running servers.
+func lazyFreeing() map[string]string {
+	return map[string]string{"lazyfree-lazy-eviction": "yes", "lazyfree-lazy-expire": "yes", "lazyfree-lazy-user-del": "yes"}
 }
 
 // defaultMaxMemory returns memoryShare as the value of a setting.

@@ -36,7 +36,8 @@ func (v View) Restore(r Restore) (Change, error) {
 	}
 	l.Password = cmp.Or(l.Password, rand.Text())
 	l.Replicas, l.Task.PriorReplicas, l.Databases = r.Replicas, r.Replicas, r.Databases
-	l.Task.Add, l.Task.Config = r.Groups, map[string]string{"maxmemory": v.defaultMaxMemory()}
+	l.Task.Add, l.Task.Config = r.Groups, lazyFreeing()
+	l.Task.Config["maxmemory"] = v.defaultMaxMemory()
 	maps.Copy(l.Task.Config, r.Config)
 
 	empty := v.with(l)

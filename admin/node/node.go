@@ -434,7 +434,7 @@ func healthForRouter(s *topology.State, seen map[string]probe.Health) map[string
 				continue
 			}
 			if server.Addr == g.Master {
-				health[server.Addr] = router.Health{Usable: h.State == probe.StateUp, OutputLimit: h.OutputLimit}
+				health[server.Addr] = router.Health{Usable: h.State == probe.StateUp, OutputLimit: h.OutputLimit, MaxMemory: h.MaxMemory}
 			} else {
 				health[server.Addr] = router.Health{Usable: h.FreshReplica(g.Master, maxLag) && h.RunID == server.RunID && !stopping[server.Addr], Diverged: h.Diverged(g), Announced: announced[server.Addr], OutputLimit: h.OutputLimit}
 			}

@@ -63,5 +63,8 @@ func (l Layout) ConfigOf(server string) map[string]string {
 		}
 		config[name] = value
 	}
+	if value := l.Config["lazyfree-lazy-user-del"]; value != "" { // overwriting a key deletes its value too
+		config["lazyfree-lazy-server-del"] = value
+	}
 	return config
 }

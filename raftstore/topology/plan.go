@@ -137,6 +137,8 @@ const (
 	ByKeys RebalanceBy = "keys"
 	// ByMemory gives groups equal numbers of bytes.
 	ByMemory RebalanceBy = "memory"
+	// ByLoad gives groups equal request rates, which the input holds in place of the numbers of keys.
+	ByLoad RebalanceBy = "load"
 )
 
 // RebalanceInput holds the parameters of PlanRebalance.
@@ -144,7 +146,7 @@ type RebalanceInput struct {
 	By RebalanceBy
 	// Weights maps group IDs to relative shares. The default is 1, and 0 drains the group.
 	Weights map[int]int
-	// Load is keyed by group ID. ByKeys and ByMemory require an entry for every group that owns slots.
+	// Load is keyed by group ID. All modes but BySlots require an entry for every group that owns slots.
 	Load map[int]GroupLoad
 }
 
@@ -170,7 +172,7 @@ func PlanRebalance(s *State, in RebalanceInput) ([]SlotMove, error) {
 	switch in.By {
 	case BySlots:
 		r.bySlots()
-	case ByKeys, ByMemory:
+	case ByKeys, ByMemory, ByLoad:
 		if err := r.setLoads(s, in); err != nil {
 			return nil, err
 		}

@@ -41,6 +41,8 @@ type Setting struct {
 	Choices []string
 	// Letters, if not empty, lists the characters allowed in a KindText.
 	Letters string
+	// PerUser is set for a KindText that lists a number for some users. See Settings.PerUser.
+	PerUser bool
 	// Min and Max bound numbers, bytes, and durations in nanoseconds.
 	Min, Max int64
 	// Secret values are never shown.
@@ -210,6 +212,10 @@ var definitions = []Setting{
 	{Name: "transactions", Since: 5, Kind: KindChoice, Default: "batch", FormerDefault: "one-slot", Choices: []string{"one-slot", "split", "batch"},
 		Help: "which transactions that span slots run as one transaction per group, without atomicity: none (one-slot), all (split), " +
 			"or those that only read or only write cache entries (batch); an upgraded cluster starts with one-slot"},
+	{Name: "user-max-connections", Since: 9, Kind: KindText, PerUser: true,
+		Help: "maximum connections of each listed user per node, as in batch=20,default=500; a further one waits up to 10 seconds, and is then closed"},
+	{Name: "user-max-requests", Since: 9, Kind: KindText, PerUser: true,
+		Help: "maximum requests per second of each listed user per node, as in batch=1000,default=50000; further requests wait"},
 }
 
 // Definitions returns all settings, sorted by name. The caller must not modify the result.
@@ -240,6 +246,10 @@ func CheckSetting(name, value string) error {
 func (d Setting) check(value string) error {
 	switch d.Kind {
 	case KindText:
+		if d.PerUser {
+			_, err := parsePerUser(value)
+			return err
+		}
 		return d.checkText(value)
 	case KindChoice:
 		if !slices.Contains(d.Choices, value) {

@@ -3,6 +3,9 @@ package topology
 import (
 	"fmt"
 	"maps"
+	"strconv"
+	"strings"
+	"unicode/utf8"
 )
 
 // MaxUsers is the maximum number of users, and maxRules the maximum size of one user's ACL rules in bytes.
@@ -67,4 +70,36 @@ func (b UserSet) apply(s *State, _ Command, _ uint64) *Error {
 		s.settleCredential(name)
 	}
 	return nil
+}
+
+// maxPerUser is the maximum length of a PerUser setting in bytes.
+const maxPerUser = 16 << 10
+
+// PerUser returns the numbers of a setting such as "batch=20,default=500" by user name.
+func (s Settings) PerUser(name string) map[string]int {
+	limits, _ := parsePerUser(s.Text(name))
+	return limits
+}
+
+func parsePerUser(value string) (map[string]int, error) {
+	if value == "" {
+		return nil, nil
+	}
+	if len(value) > maxPerUser || !utf8.ValidString(value) || !isWord(value) {
+		return nil, fmt.Errorf("the value must be a list without spaces, such as batch=20,default=500, of at most %d bytes", maxPerUser)
+	}
+	limits := map[string]int{}
+	for pair := range strings.SplitSeq(value, ",") {
+		at := strings.LastIndexByte(pair, '=')
+		n, err := strconv.ParseInt(pair[at+1:], 10, 32)
+		switch user := pair[:max(at, 0)]; {
+		case user == "" || err != nil || n < 1:
+			return nil, fmt.Errorf("%q is not a user with a number above 0, such as default=500", clip(pair))
+		case limits[user] != 0:
+			return nil, fmt.Errorf("user %s is listed twice", clip(user))
+		default:
+			limits[user] = int(n)
+		}
+	}
+	return limits, nil
 }

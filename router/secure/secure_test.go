@@ -9,7 +9,10 @@ import (
 	"net"
 	"os"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"codis/router/resp/resptest"
 	"codis/router/secure"
@@ -190,4 +193,39 @@ func TestRenewal(t *testing.T) {
 	if _, err := io.ReadFull(first, reply); err != nil || string(reply) != "still" {
 		t.Errorf("the first connection: %q, %v", reply, err)
 	}
+}
+
+// TestHandshakesTakeTurns also checks that clients that stall before or within their first message hold no turn.
+func TestHandshakesTakeTurns(t *testing.T) {
+	certificate, err := secure.Open(securetest.NewAuthority(t).Issue(t, nil, "127.0.0.1"), quiet)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg, limit := certificate.Config(secure.ClientsUnasked), secure.NewHandshakes(1)
+	var computing atomic.Int32
+	cfg.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		defer computing.Add(-1)
+		if n := computing.Add(1); n > 1 {
+			t.Errorf("%d handshakes compute at once", n)
+		}
+		time.Sleep(time.Millisecond) // stands for a slow signature
+		return nil, nil
+	}
+	dial := func() net.Conn {
+		client, server := net.Pipe()
+		t.Cleanup(func() { client.Close() })
+		go limit.Accept(t.Context(), server, cfg)
+		return client
+	}
+	dial()
+	io.WriteString(dial(), "\x16\x03")
+	var clients sync.WaitGroup
+	for range 30 {
+		clients.Go(func() {
+			if err := tls.Client(dial(), &tls.Config{InsecureSkipVerify: true}).Handshake(); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	clients.Wait()
 }

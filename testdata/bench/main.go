@@ -99,6 +99,7 @@ func run(ctx context.Context, args []string) error {
 		}
 		fmt.Printf("%-12s %s\n", idleName, idleTitle(o.idle))
 		fmt.Printf("%-12s %s\n", batchingName, batchingTitle)
+		fmt.Printf("%-12s %s\n", fairnessName, fairnessTitle)
 		fmt.Printf("%-12s %s\n", hotName, hotTitle)
 		fmt.Printf("%-12s %s\n", lightName, lightTitle)
 		for _, w := range controlWorkloads {
@@ -142,6 +143,11 @@ func run(ctx context.Context, args []string) error {
 	if o.wants(batchingName) && slices.Contains(o.proxyList(), codis) {
 		if err := b.measureBatching(ctx, &r); err != nil {
 			return fmt.Errorf("%s: %w", batchingName, err)
+		}
+	}
+	if o.wants(fairnessName) {
+		if err := b.measureFairness(ctx, &r); err != nil {
+			return fmt.Errorf("%s: %w", fairnessName, err)
 		}
 	}
 	if o.wants(hotName) {

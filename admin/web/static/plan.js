@@ -57,7 +57,7 @@ export function rebalance() {
     body: (form) => [
       choice({
         legend: "Balance by", name: "by", value: form.values.by, pick: (by) => form.set({ by, plan: null }),
-        options: [{ value: "slots", label: "Slots" }, { value: "keys", label: "Keys" }, { value: "memory", label: "Memory" }],
+        options: [{ value: "slots", label: "Slots" }, { value: "keys", label: "Keys" }, { value: "memory", label: "Memory" }, { value: "load", label: "Load" }],
       }),
       h("fieldset", {}, h("legend", {}, "Weights"),
         h("p", { class: "note" }, "A group with twice the weight gets twice the share. Weight 0 empties a group."),
@@ -124,7 +124,7 @@ function planView(plan, by) {
   return h("section", { class: "plan", "aria-labelledby": "plan-title", role: "group" },
     h("h3", { id: "plan-title" }, `Plan: ${plural(plan.slots, "slot")} in ${plural(plan.moves.length, "range")}`),
     (plan.ready || plan.keys > 0) && h("p", {}, `Estimate: ${plural(plan.keys, "key")}, ${bytes(plan.bytes)}, ${span(plan.duration_s)}`),
-    shares(plan.groups, { keys: count, memory: bytes }[by]),
+    shares(plan.groups, { keys: count, memory: bytes, load: (n) => `${count(n)} requests per minute` }[by]),
     h("ul", { class: "moves" }, plan.moves.slice(0, 12).map((move) =>
       h("li", {}, `${move.start}–${move.end} `, groupChip(move.from), h("span", { class: "note" }, " to "), groupChip(move.to)))),
     plan.moves.length > 12 && h("p", { class: "note" }, `and ${plural(plan.moves.length - 12, "more range")}.`),

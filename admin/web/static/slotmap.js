@@ -53,9 +53,9 @@ function cellView(cell, { selected, named }) {
   const moving = Boolean(cell.target);
   return h("div", {
     role: "gridcell", key: cell.slot, id: `slot-${cell.slot}`, "data-slot": cell.slot,
-    class: `slot ${groupClass(cell.group)}${moving ? ` moving to-${((cell.target - 1) % 8) + 1}` : ""}${selected ? " selected" : ""}`,
+    class: `slot ${groupClass(cell.group)}${moving ? ` moving to-${((cell.target - 1) % 8) + 1}` : ""}${selected ? " selected" : ""}${cell.hot ? " hot" : ""}`,
     tabindex: cell.slot === at ? "0" : "-1", "aria-selected": selected || cell.slot === at ? "true" : "false",
-    "aria-label": `Slot ${cell.slot}, ${cell.group ? `group ${cell.group}` : "no group"}${moving ? `, ${cell.phase}, migrating to group ${cell.target}` : ""}`,
+    "aria-label": `Slot ${cell.slot}, ${cell.group ? `group ${cell.group}` : "no group"}${moving ? `, ${cell.phase}, migrating to group ${cell.target}` : ""}${cell.hot ? `, ${Math.round(100 * cell.share)}% of the requests` : ""}`,
   }, named && cell.group ? h("span", { class: "number", "aria-hidden": "true" }, cell.group) : null);
 }
 

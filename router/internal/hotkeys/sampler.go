@@ -1,6 +1,7 @@
 package hotkeys
 
 import (
+	"math"
 	"math/rand/v2"
 	"time"
 
@@ -16,6 +17,8 @@ const (
 	sampledBytes = 64
 	// rareKey is the minimum number of samples for a key to be reported. Fewer could be due to chance.
 	rareKey = 4
+	// slotHalfLife is the interval at which the counts by slot are halved.
+	slotHalfLife = int64(5 * time.Second)
 )
 
 // Name is a key's first 64 bytes, and its slot.
@@ -30,6 +33,9 @@ type Sampler struct {
 	keys []int // scratch
 	ring []sampledKey
 	next int // index to overwrite once the ring is full
+	// slots counts the samples by slot, because the ring has too few for that. halved is when the counts were last halved.
+	slots  [topology.SlotCount]float32
+	halved int64
 }
 
 type sampledKey struct {
@@ -68,6 +74,34 @@ func (s *Sampler) Sample(now int64, p *topology.Placement, db int, args [][]byte
 	one.at, one.size = now, copy(one.key[:], key)
 	one.slot, one.rule = p.Locate(db, key)
 	s.next = (s.next + 1) % samplesKept
+	if n := (now - s.halved) / slotHalfLife; n > 0 {
+		for i := range s.slots {
+			s.slots[i] = float32(math.Ldexp(float64(s.slots[i]), -int(n)))
+		}
+		s.halved = now
+	}
+	s.slots[one.slot]++
+}
+
+// AddSlotRates adds the estimated requests per second of each slot to rates.
+func (s *Sampler) AddSlotRates(now int64, rates []float64) {
+	all, _ := s.RuleRates(now)
+	if all == 0 {
+		return
+	}
+	var samples float32
+	for _, n := range s.slots {
+		samples += n
+	}
+	for i, n := range s.slots {
+		rates[i] += all * float64(n/samples)
+	}
+}
+
+// Keys returns the recently sampled keys, and the requests per second that each stands for.
+func (s *Sampler) Keys(now int64) (keys []string, each float64) {
+	each = s.recent(now, func(one *sampledKey) { keys = append(keys, string(one.key[:one.size])) })
+	return keys, each
 }
 
 // Rates estimates the requests per second of frequent keys.

@@ -51,6 +51,8 @@ type Limits struct {
 	SlowLogLen int
 	// Events is the value of notify-keyspace-events.
 	Events string
+	// UserRequests and UserConnections hold the limits by user name.
+	UserRequests, UserConnections map[string]int
 }
 
 func newLimits(state *topology.State) Limits {
@@ -98,6 +100,9 @@ func newLimits(state *topology.State) Limits {
 		SlowerThan:   slowerThan(s.Duration("slowlog-log-slower-than")),
 		SlowLogLen:   s.Int("slowlog-max-len"),
 		Events:       s.Text(EventsParameter),
+
+		UserRequests:    s.PerUser("user-max-requests"),
+		UserConnections: s.PerUser("user-max-connections"),
 	}
 }
 

@@ -34,6 +34,8 @@ type Health struct {
 	Strangers int
 	// OutputLimit is the number of buffered reply bytes at which the server closes a connection, or 0 for no limit.
 	OutputLimit int64
+	// MaxMemory is the maxmemory of a master, against which its buffered replies count, or 0.
+	MaxMemory int64
 }
 
 // Target identifies a server and holds its connection parameters.

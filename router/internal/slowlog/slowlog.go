@@ -24,6 +24,10 @@ type Log struct {
 	mu      sync.Mutex
 	entries []Entry
 	nextID  int64
+	limit   int
+	// inquiries and known are keyed by server address.
+	inquiries map[string]*inquiry
+	known     map[string]known
 }
 
 // Entry is one slow request and its timing breakdown.
@@ -36,20 +40,35 @@ type Entry struct {
 	Queued, Server, Reply time.Duration
 	Addr                  string
 	Client, Name          string
+	// User is empty for a client that has connected directly to the server.
+	User string
+	// Ran is the time for which the request has blocked its server, or 0 if it is not in the server's slow log.
+	Ran time.Duration
+	// Lost is set if the request got no reply, and so may have run for longer than Server.
+	Lost bool
+	// Queues has the Bit of each command in a transaction.
+	Queues uint64
 }
 
 // Total returns the request's duration.
 func (e *Entry) Total() time.Duration { return e.Queued + e.Server + e.Reply }
 
-// Add appends an entry and keeps the newest limit entries.
+// Add appends an entry and keeps limit entries: the recent blockers, and the newest others.
 func (g *Log) Add(e Entry, limit int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if g.limit, e.id = limit, g.nextID; e.Addr != "" && len(e.Args) > 0 {
+		g.suspectLocked(e)
+	}
+	g.addLocked(e)
+}
+
+func (g *Log) addLocked(e Entry) {
 	e.id = g.nextID
 	g.nextID++
-	g.entries = append(g.entries, e)
-	if extra := len(g.entries) - limit; extra > 0 {
-		g.entries = append(g.entries[:0], g.entries[extra:]...)
+	g.entries = append(g.entries[max(len(g.entries)-g.limit, 0):], e) // the limit may have been lowered
+	if len(g.entries) > g.limit {
+		g.evictLocked()
 	}
 }
 
@@ -76,7 +95,7 @@ func (g *Log) Len() int {
 func (g *Log) Reset() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.entries = nil
+	g.entries, g.inquiries = nil, nil
 }
 
 // ParseArgs decodes the head of a request, and marks truncation as Redis does.

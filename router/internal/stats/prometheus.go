@@ -12,7 +12,7 @@ import (
 	"codis/router/internal/routing"
 )
 
-// Label cardinality is bounded: families, codes and states are fixed lists, servers come from the routing table, and there are few
+// Label cardinality is bounded: families, codes and states are fixed lists, servers and users come from the routing table, and there are few
 // loops.
 var (
 	byFamily = []string{"family"}
@@ -47,6 +47,15 @@ var (
 	acceptedDesc   = Describe("client_connections_total", "Client connections accepted.")
 	rejectedDesc   = Describe("client_connections_rejected_total", "Client connections rejected because of maxclients.")
 	bytesDesc      = Describe("client_bytes_total", "Bytes received from (in) and sent to (out) clients.", "direction")
+)
+
+// Metrics by user.
+var (
+	userRequestsDesc  = Describe("user_requests_total", "Client requests, by user.", "user")
+	userBytesDesc     = Describe("user_bytes_total", "Bytes received from (in) and sent to (out) clients, by user.", "user", "direction")
+	userServerDesc    = Describe("user_server_seconds_total", "Time that servers have spent on requests, by user. It is estimated from samples.", "user")
+	userThrottledDesc = Describe("user_throttled_seconds_total", "Time that connections have waited for user-max-requests or user-max-connections, by user.", "user")
+	userClientsDesc   = Describe("user_clients", "Connected clients, by user.", "user")
 )
 
 // Metrics of connections to servers.
@@ -95,6 +104,9 @@ type Snapshot struct {
 	loops   []loopTimings
 	// Clients counts connections by state.
 	Clients [numClientStates]int
+	// Users and UserConnections are keyed by user name.
+	Users           map[string]Use
+	UserConnections map[string]int
 	// Held counts the requests that wait for the end of a pause.
 	Held int
 	// HotKeys is the number of keys in the hot-key cache.
@@ -235,6 +247,14 @@ func (out Emitter) clients(v *Snapshot, n *Node) {
 	out.Counter(bytesDesc, v.Total.BytesIn, "in")
 	out.Counter(bytesDesc, v.Total.BytesOut, "out")
 	out.Gauge(slowLogDesc, float64(n.SlowLogLen))
+	for name, use := range v.Users {
+		out.Counter(userRequestsDesc, uint64(use.Requests), name)
+		out.Counter(userBytesDesc, uint64(use.BytesIn), name, "in")
+		out.Counter(userBytesDesc, uint64(use.BytesOut), name, "out")
+		out <- prometheus.MustNewConstMetric(userServerDesc, prometheus.CounterValue, time.Duration(use.ServerNanos).Seconds(), name)
+		out <- prometheus.MustNewConstMetric(userThrottledDesc, prometheus.CounterValue, time.Duration(use.ThrottledNanos).Seconds(), name)
+		out.Gauge(userClientsDesc, float64(v.UserConnections[name]), name)
+	}
 }
 
 func (out Emitter) server(addr string, s *ServerSnapshot) {

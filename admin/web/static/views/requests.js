@@ -3,7 +3,7 @@
 
 import { findBig } from "../actions/requests.js";
 import { h } from "../dom.js";
-import { brief, dash, micros, plural, when } from "../format.js";
+import { brief, bytes, dash, micros, plural, when } from "../format.js";
 import { button, card, empty, page, table, withData } from "../ui.js";
 
 export const requests = {
@@ -12,9 +12,29 @@ export const requests = {
   // No event brings them, since all nodes are asked.
   every: 5_000,
   render: () => page({ title: "Requests", lead: "Client traffic across all nodes.", actions: button("Find big keys…", { click: findBig }) },
-    withData(["requests"], ({ commands, keys, slow, cache }) => (commands.length + keys.length + slow.length === 0
+    withData(["requests"], ({ commands, keys, slow, cache, blockers, users, clients, prefixes, slots }) => (commands.length + keys.length + slow.length + blockers.length === 0
       ? empty({ name: "requests", title: "No recent requests", text: "Commands, hot keys and slow requests are shown here." })
       : [
+        blockers.length > 0 && list({ title: "Requests that blocked a server", id: "blockers", note: "Last hour, longest first. All other requests to that server had to wait.", rows: blockers, columns: [
+          { label: "Time", cell: (b) => when(b.at) },
+          { label: "Request", wide: true, cell: (b) => h("code", {}, b.args.join(" ")) },
+          { label: "Blocked for", numeric: true, cell: (b) => micros(b.ran_us) },
+          { label: "Server", cell: (b) => b.server },
+          { label: "Sent by", cell: (b) => `${b.user || "(direct)"}@${b.client}${b.name ? ` (${b.name})` : ""}` },
+        ] }),
+        list({ title: "Load by user", id: "load-users", note: "Last few seconds. A server time of 100% keeps one server busy.", rows: users, row: (c) => c.user, columns: loadColumns }),
+        list({ title: "Load by client", id: "load-clients", note: "By client name, or else by host.", rows: clients, row: (c) => `${c.user} ${c.client}`, columns: [
+          { label: "Client", wide: true, cell: (c) => c.client || "(others)" }, ...loadColumns,
+        ] }),
+        list({ title: "Load by key prefix", id: "load-prefixes", note: "Sampled.", rows: prefixes, row: (p) => p.key, columns: [
+          { label: "Prefix", wide: true, cell: (p) => h("code", {}, p.key) },
+          { label: "Estimated ops/s", numeric: true, cell: (p) => rate(p.per_second) },
+        ] }),
+        list({ title: "Busiest slots", id: "load-slots", note: "The slot map shows all of them.", rows: slots.slice(0, 5), row: (s) => s.slot, columns: [
+          { label: "Slot", cell: (s) => s.slot },
+          { label: "Group", cell: (s) => s.group },
+          { label: "Estimated ops/s", numeric: true, cell: (s) => rate(s.per_second) },
+        ] }),
         list({ title: "Commands", id: "commands", note: "Last few seconds, sorted by time spent.", rows: commands, row: (c) => c.command, columns: [
           { label: "Command", cell: (c) => h("code", {}, c.command.replace("|", " ")) },
           { label: "Ops/s", numeric: true, cell: (c) => rate(c.per_second) },
@@ -40,6 +60,16 @@ export const requests = {
 };
 
 const rate = (value) => (value > 0 && value < 10 ? value.toFixed(1) : brief(value));
+
+const loadColumns = [
+  { label: "User", cell: (c) => c.user },
+  { label: "Connections", numeric: true, cell: (c) => c.connections },
+  { label: "Ops/s", numeric: true, cell: (c) => rate(c.per_second) },
+  { label: "In per second", numeric: true, cell: (c) => bytes(Math.round(c.bytes_in_per_second)) },
+  { label: "Out per second", numeric: true, cell: (c) => bytes(Math.round(c.bytes_out_per_second)) },
+  { label: "Server time", numeric: true, cell: (c) => `${c.server_percent.toFixed(1)}%` },
+  { label: "Limited", cell: (c) => (c.throttled > 0 ? `${rate(c.throttled)} waiting` : "no") },
+];
 
 const cached = ({ keys, reads_per_second: reads, changes_per_second: changes }) => (keys === 0 ? ""
   : ` Node caches serve ${rate(reads)} reads per second from ${plural(keys, "key")}, with ${rate(changes)} changes per second.`);

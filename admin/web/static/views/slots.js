@@ -6,6 +6,7 @@ import { h } from "../dom.js";
 import { count, dash, plural, range } from "../format.js";
 import { icon } from "../icons.js";
 import { moveCount, moveRange, rebalance } from "../plan.js";
+import { Resource } from "../resource.js";
 import { choose, forget, selection, slotMap } from "../slotmap.js";
 import { redraw, store } from "../store.js";
 import { button, callout, card, empty, groupChip, lamp, page, table, withData } from "../ui.js";
@@ -14,11 +15,13 @@ import { suggestions, suggestionsCard } from "./suggestions.js";
 
 let looked = null;
 
+const traffic = new Resource("/requests");
+
 export const slots = {
   title: "Slots",
   needs: ["slots", "groups"],
   every: 10_000,
-  poll: () => suggestions.load(),
+  poll: () => Promise.all([suggestions.load(), traffic.load()]),
   render: () => page({
     title: "Slots", lead: "Each key hashes to one of 1,024 slots, and each slot belongs to one group.",
     actions: [
@@ -36,6 +39,7 @@ function draw(answer, groups) {
       h("a", { class: "button primary", href: "#/groups" }, "Go to Groups"));
   }
   const cells = spread(answer.ranges);
+  addLoad(cells, traffic.value?.slots ?? []);
   const free = cells.filter((cell) => !cell.group).length;
   return [
     free > 0 && callout("warning",
@@ -43,7 +47,7 @@ function draw(answer, groups) {
       button("Assign them…", { role: "operate", click: assignSlots })),
     h("section", { class: "card", "aria-labelledby": "map-title", key: "map" },
       h("div", { class: "card-head" },
-        h("div", {}, h("h2", { id: "map-title" }, "Map"), h("p", { class: "note" }, "Click or use the arrow keys; hold Shift to select a range.")),
+        h("div", {}, h("h2", { id: "map-title" }, "Map"), h("p", { class: "note" }, "Click or use the arrow keys; hold Shift to select a range. A dot marks a slot with at least 2% of the requests.")),
         legend(groups, cells)),
       slotMap(cells),
       chosen(cells)),
@@ -61,6 +65,12 @@ function spread(ranges) {
     for (let slot = r.start; slot <= r.end; slot++) cells[slot] = { ...r, slot };
   }
   return cells;
+}
+
+// addLoad gives each cell its request rate. Below 20 per second, a large share could be one sample.
+function addLoad(cells, slots) {
+  const total = slots.reduce((sum, s) => sum + s.per_second, 0);
+  for (const { slot, per_second: rate } of slots) Object.assign(cells[slot], { rate, share: rate / total, hot: rate >= Math.max(20, total / 50) });
 }
 
 // named is how many groups the legend can show.
@@ -85,6 +95,7 @@ function chosen(cells) {
       h("strong", {}, `Slot ${cell.slot}`), groupChip(cell.group),
       cell.target && [h("span", { class: "note" }, "to"), groupChip(cell.target)],
       h("span", { class: "note" }, `${cell.down ? "unavailable" : cell.phase}${cell.master ? `, master ${cell.master}` : ""}`),
+      cell.rate && h("span", { class: "note" }, `about ${count(Math.ceil(cell.rate))} ops/s, ${(100 * cell.share).toFixed(1)}% of all`),
       cell.job && h("a", { href: `#/jobs/${cell.job}` }, `job ${cell.job}`)),
     h("div", { class: "actions" },
       // Screen readers read out the focused cell by themselves, but not a range.

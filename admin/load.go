@@ -1,0 +1,92 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"codis/admin/internal/operation"
+	"codis/migrate"
+	"codis/raftstore/topology"
+	"codis/router"
+	"codis/router/acl"
+)
+
+// maxListedClients limits Load.Clients.
+const maxListedClients = 100
+
+// Load describes who causes the cluster's load, and where it goes.
+type Load struct {
+	Blockers List[router.Blocker]   `json:"blockers" doc:"Requests that have blocked a server in the last hour, longest first"`
+	Users    List[router.ClientUse] `json:"users" doc:"Load by user in the last few seconds, sorted by server time"`
+	Clients  List[router.ClientUse] `json:"clients" doc:"The same by client name or host. Without the role operate, only the caller's own clients"`
+	Prefixes List[router.PrefixUse] `json:"prefixes" doc:"Most requested key prefixes, by sampling"`
+	Slots    List[SlotUse]          `json:"slots" doc:"The slots with requests, busiest first, by sampling"`
+}
+
+// SlotUse holds a slot's estimated request rate.
+type SlotUse struct {
+	Slot      int     `json:"slot"`
+	Group     int     `json:"group"`
+	PerSecond float64 `json:"per_second" doc:"estimated requests per second"`
+}
+
+// loadOf returns the part of a usage report that the caller may see.
+func loadOf(s *topology.State, u router.Usage, who Caller) Load {
+	l, own := Load{Blockers: u.Blockers, Users: u.Users(), Prefixes: u.Prefixes, Slots: slotUse(s, u)}, "default"
+	if who.user != nil {
+		own = who.user.Name
+	}
+	for _, c := range u.Clients {
+		if len(l.Clients) < maxListedClients && (who.role >= acl.RoleOperate || c.User == own) { // as in CLIENT LIST
+			l.Clients = append(l.Clients, c)
+		}
+	}
+	return l
+}
+
+func slotUse(s *topology.State, u router.Usage) (list []SlotUse) {
+	for slot, rate := range u.Slots {
+		if rate >= 1.0/60 {
+			list = append(list, SlotUse{slot, s.Slots[slot].Group, rate})
+		}
+	}
+	slices.SortStableFunc(list, func(a, b SlotUse) int { return cmp.Compare(b.PerSecond, a.PerSecond) })
+	return list
+}
+
+// minBalancedRate is the number of requests per second and group below which the samples are too few to plan a rebalance.
+const minBalancedRate = 500
+
+// measureRequests returns each slot's requests per minute, as the input of a rebalance by load.
+func (o *Ops) measureRequests(ctx context.Context, s *topology.State) (loads map[int]topology.GroupLoad, checks []migrate.Check, _ error) {
+	u := o.cfg.Usage(ctx)
+	if least := minBalancedRate * len(s.Groups); u.Keyed < float64(least) {
+		return nil, nil, operation.Refuse(topology.CodeBadArg, "run it while the cluster is under load",
+			"a rebalance by load needs at least %d requests per second, but the cluster gets about %.0f", least, u.Keyed)
+	}
+	loads = map[int]topology.GroupLoad{}
+	for id := range s.Groups {
+		loads[id] = topology.GroupLoad{Slots: map[int]topology.SlotLoad{}}
+	}
+	for _, one := range slotUse(s, u) {
+		if load, owned := loads[one.Group]; owned {
+			load.Slots[one.Slot] = topology.SlotLoad{Keys: int64(60 * one.PerSecond)}
+		}
+		if one.PerSecond > u.Keyed/float64(len(s.Groups)) {
+			checks = append(checks, migrate.Check{From: one.Group, Name: "load", Result: migrate.ResultWarn,
+				Text: fmt.Sprintf("slot %d alone has %.0f%% of the requests, and a slot cannot be split; CODIS.TOP shows who sends them", one.Slot, 100*one.PerSecond/u.Keyed)})
+		}
+	}
+	return loads, checks, nil
+}
+
+// relievesBusiest reports whether a plan lowers the highest load of any group by 5%. Less could be sampling error.
+func relievesBusiest(shares []Share) bool {
+	var now, then int64
+	for _, s := range shares {
+		now, then = max(now, *s.LoadNow), max(then, *s.LoadThen)
+	}
+	return then*100 <= now*95
+}

@@ -1,0 +1,175 @@
+package router
+
+import (
+	"bytes"
+	"cmp"
+	"math/rand/v2"
+	"strconv"
+	"time"
+
+	"codis/router/resp"
+)
+
+// This file measures how long the servers work for each session, and limits the work that one session queues ahead of the others.
+//
+// A reply's latency says little about that, because it includes the network, fsync and every other client's requests. So a sample of the
+// requests is sent between two TIME commands.
+
+const (
+	// timedEvery is the server time that a session uses between two timed requests. Timing one costs the server about a microsecond.
+	timedEvery = int64(time.Millisecond)
+	// minCost is a lower bound for the cost of a request, since TIME has microseconds.
+	minCost = 500
+	// costSamples is about the number of samples in the moving average.
+	costSamples = 8
+
+	// A session may queue fairWork on a shared connection, or the work of fairTrips round trips if that is more. The server
+	// then waits for a client that is alone during at most one of those round trips. maxFairWork guards against a round trip that was
+	// measured on a busy server.
+	fairWork    = int64(2 * time.Millisecond)
+	maxFairWork = int64(20 * time.Millisecond)
+	fairTrips   = 16
+	// firstDepth limits a pipeline until some of its own requests have been timed, since it may differ from the session's earlier requests.
+	firstDepth = 128
+	// depthValid is how long that measurement holds.
+	depthValid = int64(100 * time.Millisecond)
+)
+
+// cost is a session's estimate of the server time that one of its requests takes.
+type cost struct {
+	// nanos is the moving average, or 0 before the first sample.
+	nanos int64
+	// wait is the number of forwarded requests until the next one is timed.
+	wait int64
+	// deepUntil is the time until which the session's pipeline may exceed firstDepth.
+	deepUntil int64
+	// resumeAt is the number of pending requests at which pauseShare ends.
+	resumeAt int
+}
+
+// timing is the measurement of one request, which may go to several servers.
+type timing struct {
+	s *session
+	// backends lists the connections that have got the first TIME.
+	backends []*backend
+	// missing counts the replies to TIME that are outstanding.
+	missing int
+	// micros is the sum of the second timestamps minus the sum of the first ones.
+	micros int64
+	// deep is set if the request was far into a pipeline.
+	deep   bool
+	failed bool
+}
+
+var timeFrame = resp.AppendCommandStrings(nil, "TIME")
+
+// dispatchTimed is like dispatch, but measures the server time of the request.
+func (s *session) dispatchTimed(args [][]byte, frame []byte) (taken bool) {
+	l, spent := s.l, s.used.ServerNanos
+	l.timed, s.cost.wait = s, 0
+	taken = s.dispatch(args, frame)
+	t := l.timing
+	l.timed, l.timing = nil, nil
+	if s.cost.wait < 0 { // a request was forwarded, and checkShare has not asked for another sample
+		s.cost.wait = s.sampleGap()
+	}
+	if t == nil {
+		return taken
+	}
+	s.used.ServerNanos = max(spent, s.reported.ServerNanos) // the measurement replaces the estimate that newRequest has added
+	t.failed = !taken
+	s.cost.wait *= int64(len(t.backends))
+	for _, b := range t.backends {
+		if b.timing = false; b.state != backendClosed {
+			t.send(b, +1).timed = true
+		} else {
+			t.failed = true
+		}
+	}
+	return taken
+}
+
+// sampleGap returns how many requests to leave untimed. It is random, because clients may repeat a pattern.
+func (s *session) sampleGap() int64 {
+	return rand.Int64N(1 + 2*min(timedEvery/max(s.cost.nanos, minCost), s.used.Requests))
+}
+
+// startTiming sends the first TIME ahead of a request that dispatchTimed is queuing.
+func (b *backend) startTiming(q *request) {
+	l := b.l
+	if !b.timing && b.canTime() {
+		if l.timing == nil {
+			l.timing = &timing{s: l.timed, deep: l.timed.pending >= firstDepth/2}
+		}
+		b.timing, l.timing.backends = true, append(l.timing.backends, b)
+		l.timing.send(b, -1).timed = false
+	}
+	q.timed = b.timing
+}
+
+// canTime reports whether b is a shared connection for ordinary requests to a server that permits TIME.
+func (b *backend) canTime() bool {
+	return b.srv.health.Usable && !b.srv.deniesTime && !b.dedicated && b.largeFor == 0 && b.key != listenerKey && b.key != broadcastKey
+}
+
+// send queues a TIME whose result is added to t.micros with the given sign.
+func (t *timing) send(b *backend, sign int64) *request {
+	t.missing++
+	sent := b.l.now
+	q := b.request(timeFrame, func(reply []byte) {
+		micros, ok := parseTime(reply)
+		if t.micros += sign * micros; !ok {
+			t.failed = true
+			b.srv.deniesTime = bytes.HasPrefix(reply, []byte("-NOPERM")) || bytes.HasPrefix(reply, []byte("-ERR unknown command"))
+		} else {
+			b.srv.noteRoundTrip(b.l.now - sent)
+		}
+		if t.missing--; t.missing == 0 && !t.failed {
+			t.finish((b.l.now - sent) * int64(len(t.backends)))
+		}
+	})
+	q.setup = true
+	return q
+}
+
+func (s *server) noteRoundTrip(nanos int64) { s.roundTrip = min(cmp.Or(s.roundTrip, nanos), nanos) }
+
+// finish records a measurement. limit guards against a step in a server's clock.
+func (t *timing) finish(limit int64) {
+	s, nanos := t.s, max(min(t.micros*1000, limit), minCost)
+	if s.used.ServerNanos += nanos; s.closed {
+		s.report()
+	}
+	if s.cost.nanos == 0 {
+		s.cost.nanos = nanos
+	}
+	s.cost.nanos += (nanos - s.cost.nanos) / costSamples
+	s.cost.wait = min(s.cost.wait, 2*timedEvery/s.cost.nanos*int64(len(t.backends)))
+	if t.deep {
+		s.cost.deepUntil = s.l.now + depthValid
+	}
+}
+
+// parseTime returns the result of TIME in microseconds.
+func parseTime(reply []byte) (int64, bool) {
+	r, _, err := resp.ParseReply(reply)
+	if err != nil || len(r.Array) != 2 {
+		return 0, false
+	}
+	seconds, err := strconv.ParseInt(r.Array[0].Text(), 10, 64)
+	micros, err2 := strconv.ParseInt(r.Array[1].Text(), 10, 64)
+	return seconds*1e6 + micros, err == nil && err2 == nil
+}
+
+// checkShare pauses a session that has queued its share of work on a connection, until half of its requests have completed.
+func (s *session) checkShare(b *backend) {
+	depth := min(s.pending, b.fifo.len()) // at least the number of the session's requests on b
+	full := int64(depth)*s.cost.nanos >= min(max(fairWork, fairTrips*b.srv.roundTrip), maxFairWork)
+	if s.l.now >= s.cost.deepUntil && depth >= firstDepth-costSamples && b.canTime() {
+		s.cost.wait, full = 0, full || depth >= firstDepth
+	}
+	if full {
+		s.pause |= pauseShare
+		s.cost.resumeAt = s.pending / 2
+	}
+}

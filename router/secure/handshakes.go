@@ -1,0 +1,67 @@
+package secure
+
+import (
+	"context"
+	"crypto/tls"
+	"net"
+)
+
+// Handshakes limits how many server handshakes compute at once, so that a reconnect storm leaves processors for everything else.
+// A handshake holds no turn while it waits for its client, so slow clients delay nobody.
+type Handshakes struct {
+	// first has the turns up to the server's first message, and later those after it. With a single queue, a handshake that is almost
+	// done would wait behind all new ones.
+	first, later chan struct{}
+}
+
+// NewHandshakes returns a limit of n new handshakes at once.
+func NewHandshakes(n int) *Handshakes {
+	return &Handshakes{first: make(chan struct{}, n), later: make(chan struct{}, n)}
+}
+
+// Accept is like the function Accept, within the limit.
+func (h *Handshakes) Accept(ctx context.Context, conn net.Conn, cfg *tls.Config) (*tls.Conn, error) {
+	gated := &gatedConn{Conn: conn, ctx: ctx, turns: h.first, later: h.later}
+	defer gated.release()
+	secured, err := Accept(ctx, gated, cfg)
+	if err == nil {
+		secured.NetConn().(*Socket).Conn = conn
+	}
+	return secured, err
+}
+
+// gatedConn takes a turn after each read, and holds it until the next read or write.
+type gatedConn struct {
+	net.Conn
+	ctx          context.Context
+	turns, later chan struct{}
+	holds        bool
+}
+
+func (c *gatedConn) Read(b []byte) (int, error) {
+	c.release()
+	n, err := c.Conn.Read(b)
+	if err != nil {
+		return n, err
+	}
+	select {
+	case c.turns <- struct{}{}:
+		c.holds = true
+		return n, nil
+	case <-c.ctx.Done():
+		return 0, c.ctx.Err()
+	}
+}
+
+func (c *gatedConn) Write(b []byte) (int, error) {
+	c.release()
+	c.turns = c.later
+	return c.Conn.Write(b)
+}
+
+func (c *gatedConn) release() {
+	if c.holds {
+		c.holds = false
+		<-c.turns
+	}
+}
