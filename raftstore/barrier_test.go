@@ -201,6 +201,8 @@ func TestSnapshotAcknowledgesBarrier(t *testing.T) {
 	})
 	away.open()
 	c.route(away)
+	// A lease does not imply the snapshot, which Raft's backoff can delay for longer than a barrier waits.
+	resptest.WaitFor(t, "the snapshot", func() bool { return away.State().Epoch > epoch })
 	c.waitLease(away)
 	if unreachable := barrier(t, leader, epoch); unreachable != "" {
 		t.Errorf("unacknowledged: %s", unreachable)
