@@ -120,6 +120,7 @@ func (b *bench) startTwemproxy(ctx context.Context) (target, error) {
 	text := fmt.Sprintf(`bench:
   listen: 127.0.0.1:%d
   hash: crc32a
+  hash_tag: "{}"
   distribution: modula
   auto_eject_hosts: false
   redis: true
