@@ -25,7 +25,7 @@ const (
 	deletionBurst = 200
 )
 
-// leaderCaller is the author of the changes that WatchAutoRules makes.
+// leaderCaller is the author of the changes that WatchAutoRules and WatchProblems make.
 var leaderCaller = newCaller("the leader")
 
 // ruleWatch is the leader's state for WatchAutoRules.

@@ -88,11 +88,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 		OnQuorumLoss: state.Settings.Text("on-quorum-loss"), At: now.UnixMilli(), Running: o.running(state), Recent: recent(state),
 		Counts: Counts{Nodes: len(state.Nodes), Voters: len(status.Voters), Groups: len(groups), SlotsTotal: topology.SlotCount,
 			SlotsAssigned: topology.SlotCount - state.Unassigned()},
-		Warnings: Warnings(Observation{
-			State: state, Status: status, Servers: health, Prospects: o.failoverReadiness(state, health), PeerSecret: o.cfg.PeerSecret,
-			Held: o.holds.Observe(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: errorsByNode(o.cfg.TLSErrors),
-			ReloadErrors: errorsByNode(o.cfg.ReloadErrors), Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Nodes: o.nodeReports(), Certificates: o.certificates(status.ID), Secrets: o.secretObservation(), Skew: o.skew.Load(), Now: now,
-		}),
+		Warnings: o.warnings(state, status, health, now),
 	}
 	v.Backup, v.NextBackup, v.Headroom = orNull(state.LastBackup()), nextBackup(state), o.headroomOf(state, health)
 	*v.LeaseLeftMS = status.LeaseLeft.Milliseconds()
@@ -128,6 +124,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 			v.Totals.Data = sumOf(groups, func(g Group) *int64 { return g.Memory })
 		}
 	}
+	warning.Link(state, v.Warnings)
 	v.Health = warning.Health(v.Warnings)
 	v.text = func(v Overview) []byte { return infoText(v, state, status, groups, jobs) }
 	return v, nil

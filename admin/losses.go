@@ -46,6 +46,9 @@ func lossText(losses []topology.Loss, verdict lossVerdict) Text {
 		if l.Bytes < 0 && (l.AtMost == nil || l.AtMost.Writes == 0) { // there is no number to report
 			detail = "the former master's last writes could not be checked"
 		}
+		if l.Note == topology.NoLossFound {
+			detail = l.Note
+		}
 		return Text(operation.OneLine(fmt.Sprintf("promotion %d, replacing %s (%s): %s", l.Epoch, l.From, time.UnixMilli(l.At).UTC().Format(time.RFC3339), detail)))
 	}
 	return ""

@@ -109,6 +109,7 @@ type ManagedServer struct {
 	PID     *int    `json:"pid"`
 	Version Text    `json:"version"`
 	Error   Text    `json:"error" doc:"Last failure, with the end of the server's log"`
+	Trouble Text    `json:"trouble" doc:"Why it is unfit to be a master, whatever its state"`
 }
 
 func (o *Ops) servers(context.Context, Caller, none) (Fleet, error) {
@@ -149,7 +150,7 @@ func (o *Ops) servers(context.Context, Caller, none) (Fleet, error) {
 func managedServerOf(v fleet.View, m topology.ManagedServer) ManagedServer {
 	status := v.Status(m)
 	s := ManagedServer{ID: m.ID, Addr: m.Addr, Group: GroupID(m.Group), State: "removing", PID: orNull(status.PID),
-		Version: Text(status.Release), Error: Text(cmp.Or(status.Error, status.Rejected))}
+		Version: Text(status.Release), Error: Text(cmp.Or(status.Error, status.Rejected)), Trouble: Text(v.Health[m.Addr].Unfit())}
 	if m.Active() {
 		s.State = v.Condition(m).String()
 	}

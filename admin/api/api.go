@@ -51,7 +51,9 @@ type Config struct {
 	// UsersConfirmed reports whether Ops.User is known to be up to date. It must not block. If it is nil, users are always
 	// confirmed.
 	UsersConfirmed func() bool
-	Logger         *slog.Logger
+	// SeriesFile keeps the charts' metrics across restarts. It may be empty.
+	SeriesFile string
+	Logger     *slog.Logger
 }
 
 // API serves /api/v1. It owns the goroutines of live updates.
@@ -91,6 +93,9 @@ func New(cfg Config) (*API, error) {
 	a.password.Store(&passwords{current: cfg.Password})
 	a.mux = a.newMux(routes())
 	a.ctx, a.stop = context.WithCancel(context.Background())
+	if err := a.series.load(cfg.SeriesFile, time.Now()); err != nil {
+		a.log.Warn("cannot load the charts; they start empty", "file", cfg.SeriesFile, "error", err)
+	}
 	// Close cancels both goroutines and waits for them.
 	a.running.Go(func() { a.hub.run(a.ctx) })
 	a.running.Go(func() { a.series.run(a.ctx, cfg) })

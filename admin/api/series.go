@@ -92,6 +92,12 @@ func newSeries() series {
 func (s *series) run(ctx context.Context, cfg Config) {
 	tick := time.NewTicker(firstSample)
 	defer tick.Stop()
+	save := func() {
+		if err := s.save(cfg.SeriesFile); err != nil {
+			cfg.Logger.Warn("cannot save the charts", "component", "api", "error", err)
+		}
+	}
+	defer save()
 	var before, sampled []ServerFigures
 	for n := 0; ; n++ {
 		select {
@@ -110,6 +116,9 @@ func (s *series) run(ctx context.Context, cfg Config) {
 			if before = servers; n%serversEvery == 0 {
 				s.servers.add(serverSampleOf(sampled, servers, now))
 				sampled = servers
+			}
+			if (n+1)%saveEvery == 0 {
+				save()
 			}
 		case <-ctx.Done():
 			return

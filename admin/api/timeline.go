@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// timeline keeps the samples of the last hour and the last day in memory. A restart discards them.
+// timeline keeps the samples of the last hour and the last day in memory.
 type timeline[T any] struct {
 	// every is the interval between samples in the hour series, and count is the capacity of each series. A sample in the day
 	// series is the mean of perDay samples from the hour series.

@@ -47,7 +47,7 @@ func (s *session) printInfo(o admin.Overview) error {
 		heading = append(heading, []string{"backup", ago(o.At-b.At) + ", " + b.Location})
 	}
 	var problems [][][]string
-	for _, w := range warning.ByMachine(o.Warnings) {
+	for _, w := range warning.ByCause(o.Warnings) {
 		problems = append(problems, problemRows(w))
 	}
 	var tail [][]string
@@ -94,8 +94,8 @@ func roomRows(label string, r *admin.Room) [][]string {
 	return [][]string{{label, text + ":"}, {"", verbatim + CommandLine(r.Command)}}
 }
 
-// problemRows shows a problem's cause, evidence and advice, and each command on its own line for copying.
-func problemRows(w admin.Warning) [][]string {
+// problemRows shows a problem's cause, evidence, effects and advice, and each command on its own line for copying.
+func problemRows(w warning.Incident) [][]string {
 	if w.Remedy == nil { // from an older node
 		return [][]string{{string(w.Level), toCLISyntax(w.Text)}}
 	}
@@ -113,6 +113,13 @@ func problemRows(w admin.Warning) [][]string {
 	}
 	for _, evidence := range w.Observations() {
 		add(evidence, nil)
+	}
+	for _, effect := range w.Effects {
+		parts := append([]string{effect.Cause}, effect.Observations()...)
+		if effect.Level == admin.LevelCritical && effect.Subject.Kind == "server" { // it may not be able to wait for the cause's remedy
+			parts = append(parts, effect.Remedy.Advice)
+		}
+		add("- "+strings.Join(parts, "; "), nil)
 	}
 	add(w.Remedy.Advice, w.Remedy.Commands)
 	for _, a := range w.Remedy.Alternatives {

@@ -212,6 +212,9 @@ func (s *session) printFleet(f admin.Fleet) error {
 			lines = append(lines, fmt.Sprintf("node %s: %s", m.Node, m.Problem))
 		}
 		for _, server := range m.Servers {
+			if server.Trouble != "" {
+				lines = append(lines, fmt.Sprintf("server %s: %s", server.Addr, server.Trouble))
+			}
 			if server.Error != "" && server.Error != m.Problem {
 				lines = append(lines, fmt.Sprintf("server %s: %s", server.Addr, server.Error))
 			}
@@ -240,6 +243,9 @@ func serverTable(f admin.Fleet) [][]string {
 			table = append(table, []string{m.Node, m.Zone, status, used, "", "", "", "", string(m.Version), ""})
 		}
 		for _, v := range m.Servers {
+			if v.Trouble != "" && v.State == "ready" {
+				v.State = "sick"
+			}
 			table = append(table, []string{m.Node, m.Zone, status, used, v.Addr, fmt.Sprint(v.Group), string(v.Role), v.State, string(v.Version), optional(v.PID)})
 		}
 	}

@@ -76,7 +76,7 @@ func (n *Node) startFleet(context.Context, *config.Ports) error {
 // controller is created after the fleet controller.
 func (n *Node) held(addr string) bool { return n.promoter.Held(addr) }
 
-// reconcile runs the fleet controller on the leader, and tracks the headroom and the automatic rules. It waits for n.ops first, because a node can be elected during startup.
+// reconcile runs the fleet controller on the leader, and tracks the headroom, the problems and the automatic rules. It waits for n.ops first, because a node can be elected during startup.
 func (n *Node) reconcile(ctx context.Context) {
 	for n.ops.Load() == nil {
 		select {
@@ -88,6 +88,7 @@ func (n *Node) reconcile(ctx context.Context) {
 	var tracking sync.WaitGroup
 	defer tracking.Wait()
 	tracking.Go(func() { n.ops.Load().TrackHeadroom(ctx, n.prober.Snapshot, n.disks) })
+	tracking.Go(func() { n.ops.Load().WatchProblems(ctx) })
 	tracking.Go(func() { n.ops.Load().WatchAutoRules(ctx) })
 	tracking.Go(func() { n.ops.Load().ScheduleBackups(ctx) })
 	n.fleet.Run(ctx, n.ops.Load().FleetOperations())

@@ -137,7 +137,7 @@ func (on Platform) Start(ctx context.Context, cfg config.Config, log *slog.Logge
 			_ = n.Close(closing) // the startup error takes precedence
 		}
 	}()
-	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startJournal, n.startFleet, n.registerBackupMetrics, n.registerReloadMetric, n.registerSiteMetrics, n.startFailover, n.startTLSCheck, n.startRouter, n.startBackups} {
+	for _, step := range []func(context.Context, *config.Ports) error{n.checkExecutable, n.startHTTP, n.startStore, n.startProber, n.startMover, n.startJournal, n.startFleet, n.registerBackupMetrics, n.registerReloadMetric, n.registerSiteMetrics, n.startFailover, n.startSelfChecks, n.startRouter, n.startBackups} {
 		if err := step(ctx, p); err != nil {
 			return nil, err
 		}
@@ -497,7 +497,7 @@ func (n *Node) startAPI(ops *admin.Ops) error {
 	password, _ := dashboardPasswords(n.Config)
 	a, err := api.New(api.Config{
 		Ops: ops, NodeID: n.store.ID(), Version: n.Config.Version, Password: password, Logger: n.log, Servers: n.serverStats,
-		Clients: n.clients, State: n.store.State,
+		Clients: n.clients, State: n.store.State, SeriesFile: filepath.Join(n.Config.Dir, "charts.gob"),
 		UsersConfirmed: func() bool {
 			r := n.proxy()
 			return r != nil && r.UsersConfirmed()

@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"codis/admin/config"
+	"codis/admin/internal/warning"
 	"codis/migrate/probe"
+	"codis/raftstore/topology"
 	"codis/router/secure"
 )
 
@@ -26,13 +28,12 @@ func repeat(ctx context.Context, check func()) {
 	}
 }
 
-// startTLSCheck periodically validates the backend TLS files. Established connections survive broken files, so the problem would
-// otherwise go unnoticed until the next restart.
-func (n *Node) startTLSCheck(context.Context, *config.Ports) error {
+func (n *Node) startSelfChecks(context.Context, *config.Ports) error {
 	ctx, cancel := context.WithCancel(n.ctx)
 	var watch sync.WaitGroup
 	watch.Go(func() { repeat(ctx, n.checkTLS) })
-	n.onStop("the TLS file check", func(context.Context) error {
+	watch.Go(func() { n.recordLeaseOutages(ctx) })
+	n.onStop("the self-checks", func(context.Context) error {
 		cancel()
 		watch.Wait()
 		return nil
@@ -40,6 +41,28 @@ func (n *Node) startTLSCheck(context.Context, *config.Ports) error {
 	return nil
 }
 
+// recordLeaseOutages adds to the history for how long this node had no lease, once it has one again. Only voters do so, which bounds
+// the entries after a loss of quorum.
+func (n *Node) recordLeaseOutages(ctx context.Context) {
+	var leasedAt, lostAt time.Time
+	repeat(ctx, func() {
+		if n.store.LeaseUntil() <= n.platform.Clock() {
+			lostAt = leasedAt
+			return
+		}
+		if leasedAt = time.Now(); lostAt.IsZero() {
+			return
+		}
+		s, id := n.store.State(), n.store.ID()
+		note, long := warning.LeaseOutage(id, lostAt, leasedAt.Sub(lostAt))
+		if lostAt = (time.Time{}); long && s.Nodes[id].Voter && s.Format >= topology.ProblemsFormat && s.Settings.Text("on-quorum-loss") != "serve" {
+			_, _ = n.store.Propose(ctx, topology.Command{Who: "node " + id, Body: note}) // best effort
+		}
+	})
+}
+
+// checkTLS validates the backend TLS files. Established connections survive broken files, so the problem would otherwise go unnoticed
+// until the next restart.
 func (n *Node) checkTLS() {
 	err := secure.ToServers(n.store.State().Settings.Text).Check()
 	if err == nil {

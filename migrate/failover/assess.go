@@ -115,6 +115,8 @@ type survey struct {
 	formats map[string]int
 	// measured is a former master's write loss that was measured but not yet committed to the state, or nil.
 	measured *topology.ForkMeasured
+	// contained reports that keep has found all writes of the server's AOF in the master's.
+	contained bool
 }
 
 var errNotInspected = errors.New("it was not inspected")

@@ -50,6 +50,7 @@ type dataCopy struct {
 	notDurable error
 	// dataset is the size of the keys in memory, and backlogStart the first offset in the backlog.
 	dataset, backlogStart int64
+	uptime                time.Duration
 }
 
 func (e evidence) master() dataCopy { return e.copies[indexOf(e.g, e.g.Master)] }
@@ -194,6 +195,7 @@ func newCopy(s *topology.State, g topology.Group, f redis.Facts, info resp.Info,
 		label: topology.NormalizeLabel(origin), received: received, release: f.Product + " " + cmp.Or(f.ProductVersion, f.Version),
 		configFile: info["config_file"], notDurable: notDurable(f.Addr, info),
 		dataset: info.Int("used_memory_dataset"), backlogStart: info.Int("repl_backlog_first_byte_offset"),
+		uptime: time.Duration(info.Int("uptime_in_seconds")) * time.Second,
 	}
 }
 

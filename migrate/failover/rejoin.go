@@ -235,7 +235,17 @@ func (r *reconciler) keep(ctx context.Context, v *survey, a action, conn *resp.C
 	if err == nil && location != "" {
 		r.c.note(ctx, r.group, slog.LevelWarn, fmt.Sprintf("the %d keys of %s were kept in %s, because %s", c.at.Keys, a.addr, location, reason))
 	}
+	v.contained = err == nil && location == "" && o.Tail != nil
 	return err
+}
+
+// rebootTime is less than a machine needs to restart. A server that was back sooner has not lost the unsynced end of its AOF.
+const rebootTime = 5 * time.Second
+
+// hasCompleteAOF reports whether a former master has restarted with everything that it had appended to its AOF.
+func (c dataCopy) hasCompleteAOF(f topology.Fork, h probe.Health, now time.Time) bool {
+	run, seen := h.Run(f.RunID)
+	return seen && c.at.Tail != nil && !c.at.Damaged() && now.Sub(run.At)-c.uptime < rebootTime
 }
 
 // makeFollow makes a server a replica of its group's master. A former master's lost writes are counted first.
@@ -266,6 +276,10 @@ func (r *reconciler) makeFollow(ctx context.Context, a action) error {
 		v.measured = measure(ctx, redis.TargetFor(s, g.ID, a.addr), formerMaster{g.ID, *a.fork, now})
 	}
 	held := r.admit(ctx, v, a, c)
+	if m := v.measured; m != nil && m.LostBytes < 0 && v.contained && a.fork.Seen <= a.fork.Offset &&
+		before.hasCompleteAOF(*a.fork, r.c.cfg.Watcher.Snapshot()[a.addr], time.Now()) {
+		m.Note = topology.NoLossFound
+	}
 	// The divergence point stays in the state until the data is backed up, so that the next leader knows about it.
 	if v.measured != nil && (held == nil || errors.Is(held, safety.ErrIncompatible)) {
 		if err := r.commitLoss(ctx, *v.measured); err != nil {

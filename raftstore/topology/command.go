@@ -142,7 +142,7 @@ func DecodeCommand(data []byte) (Command, error) {
 var decoders = tableOf(
 	bodyOf[ClusterInit](), bodyOf[NodeJoin](), bodyOf[NodeAnnounce](), bodyOf[NodeRemove](), bodyOf[NodeSetVoter](), bodyOf[FormatRaise](),
 	bodyOf[GroupAdd](), bodyOf[GroupDel](), bodyOf[GroupAuth](),
-	bodyOf[AffinitiesSet](),
+	bodyOf[AffinitiesSet](), bodyOf[ProblemNote](),
 	bodyOf[ServerAttach](), bodyOf[ServerDetach](), bodyOf[ServerUpdate](),
 	bodyOf[SlotsAssign](), bodyOf[SettingSet](), bodyOf[SettingsSet](), bodyOf[UserSet](), bodyOf[TokenAdd](), bodyOf[TokenUse](),
 	bodyOf[PromotionBegin](), bodyOf[PromotionDone](), bodyOf[PromotionAbandon](), bodyOf[ForkMeasured](), bodyOf[ForkBounded](), bodyOf[GroupNote](),

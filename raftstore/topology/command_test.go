@@ -24,6 +24,7 @@ func bodies() []Body {
 		ManagedAdd{Server: ManagedServer{ID: "a", Node: "n1", Addr: "127.0.0.1:7003", Group: 1, Phase: ServerNew}},
 		ManagedAdvance{ID: "a", To: ServerRetired, Keep: true}, ManagedGroupDel{GroupDel{ID: 1}},
 		ManagedMove{Servers: []ServerMove{{ID: "a", Node: "n1", Addr: "127.0.0.2:7003"}}}, NodeReset{ID: "n1"},
+		ProblemNote{Problem: OpenProblem{Name: "p", Since: 1}, Ended: true, Text: "t"},
 		ReplicaDiverged{Group: 1, Addr: "127.0.0.1:2"}, GroupRollback{Group: 1, Evidence: "e"},
 		GroupIdentity{Group: 1, Identity: Identity{Former: "c0/2", Pending: []string{"127.0.0.1:2"}}},
 		GroupAdd{ID: 1, Servers: []Server{server}, Auth: auth}, GroupDel{ID: 1}, GroupAuth{Group: 1, Auth: auth},

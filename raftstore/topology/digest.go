@@ -50,6 +50,8 @@ func lossAnswer(stored string) string {
 		return fmt.Sprintf("%s lost of those that went through the %s reachable nodes; the loss through %s more is unknown", known, m[2], m[3])
 	}
 	switch m := countText.FindStringSubmatch(stored); {
+	case strings.HasSuffix(stored, NoLossFound):
+		return NoLossFound
 	case m != nil && m[1] == "0":
 		return "no write was lost"
 	case m != nil && m[2] != "":

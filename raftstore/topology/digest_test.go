@@ -15,6 +15,7 @@ func TestDigestStatesALossOnce(t *testing.T) {
 		{allKnown, nil, nil, allKnown},
 		{allKnown, &Bound{}, &unknown, allKnown},
 		{allKnown, &Bound{Nodes: 3}, &unknown, "no acknowledged write was lost"},
+		{allKnown, &Bound{Nodes: 3, Writes: 490}, &ForkMeasured{LostBytes: -1, Note: NoLossFound}, NoLossFound},
 		{allKnown, &Bound{Nodes: 3, Writes: 7}, nil, "at most 7 acknowledged writes were lost"},
 		{allKnown, &Bound{Nodes: 2, Silent: 1}, &unknown, "no write was lost of those that went through the 2 reachable nodes; the loss through 1 more is unknown"},
 		{allKnown + "; warning: c:1 is older", &Bound{Nodes: 3, Writes: 7}, &counted, "it lost 2 writes; warning: c:1 is older"},

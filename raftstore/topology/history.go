@@ -78,6 +78,19 @@ func display(history []Change) []Change {
 	return changes
 }
 
+// makeRoomInHistory drops the oldest entry of a kind if there are limit of them.
+func (s *State) makeRoomInHistory(limit int, isKind func(what string) bool) {
+	var entries []int
+	for i, change := range s.History {
+		if isKind(change.What) {
+			entries = append(entries, i)
+		}
+	}
+	if len(entries) >= limit {
+		s.History = slices.Concat(s.History[:entries[0]], s.History[entries[0]+1:])
+	}
+}
+
 // SiteNote records in the history that the leader has lost or regained contact with a site.
 type SiteNote struct {
 	Site        string `json:"site"`

@@ -15,6 +15,10 @@ const (
 	MaxLostKey  = 64
 )
 
+// NoLossFound is the Note of a loss of unknown size if only the old master's process has crashed, and the new master has every write in
+// its AOF. That is no proof, because a server whose disk is slow acknowledges writes before it appends them.
+const NoLossFound = "no loss was found: the new master has every write in the old master's AOF"
+
 // Loss describes the writes lost in a promotion, as measured when the old master returned.
 type Loss struct {
 	// Epoch identifies the promotion, From is the old master, and At is the time of the measurement in Unix milliseconds.

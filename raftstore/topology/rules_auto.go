@@ -78,15 +78,9 @@ const maxExactEntries = 25
 
 // makeRoomForExactEntry drops the oldest such entry if there are enough.
 func (s *State) makeRoomForExactEntry() {
-	var entries []int
-	for i, change := range s.History {
-		if strings.HasPrefix(change.What, "job to add automatic") && strings.Contains(change.What, ": keys [") {
-			entries = append(entries, i)
-		}
-	}
-	if len(entries) >= maxExactEntries {
-		s.History = slices.Concat(s.History[:entries[0]], s.History[entries[0]+1:])
-	}
+	s.makeRoomInHistory(maxExactEntries, func(what string) bool {
+		return strings.HasPrefix(what, "job to add automatic") && strings.Contains(what, ": keys [")
+	})
 }
 
 // decline records that an operator has deleted a rule, or cancelled its job.

@@ -53,6 +53,8 @@ type State struct {
 	Journal Journal `json:"journal,omitzero"`
 	// Stamps lets SCAN detect invalidated cursors.
 	Stamps Stamps `json:"stamps,omitzero"`
+	// Problems holds the problems that have begun and not ended, as far as the history records them.
+	Problems []OpenProblem `json:"problems,omitempty"`
 	// History holds the last MaxHistory changes, oldest first.
 	History []Change `json:"history"`
 	// Requests holds the last MaxRequests outcomes, oldest first, to deduplicate retries.

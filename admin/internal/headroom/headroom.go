@@ -31,6 +31,8 @@ const (
 	maxSamples, parts = 360, 4
 	// horizon is the longest forecast.
 	horizon = 30 * 24 * time.Hour
+	// reach is the longest forecast of a brief trend, as a multiple of its length.
+	reach = 20
 )
 
 type key struct {
@@ -69,7 +71,12 @@ func (t *Tracker) Tightest(rooms []Room) *Room {
 	var best *Room
 	left := func(r *Room) int64 { return *cmp.Or(r.FullInSeconds, new(int64(horizon.Seconds()))) }
 	for _, r := range rooms {
-		if rate := growth(t.samples[key{r.Group, r.Node}]); rate > 0 && float64(r.SizeBytes-r.UsedBytes)/rate < horizon.Seconds() {
+		rate, count := growth(t.samples[key{r.Group, r.Node}])
+		limit := reach * time.Duration(count) * Every
+		if count == maxSamples && r.Share() >= 0.5 {
+			limit = horizon
+		}
+		if rate > 0 && float64(r.SizeBytes-r.UsedBytes)/rate < limit.Seconds() {
 			r.FullInSeconds = new(int64(float64(max(0, r.SizeBytes-r.UsedBytes)) / rate))
 		}
 		if best == nil || cmp.Or(cmp.Compare(left(best), left(&r)), cmp.Compare(r.Share(), best.Share())) > 0 {
@@ -79,20 +86,20 @@ func (t *Tracker) Tightest(rooms []Room) *Room {
 	return best
 }
 
-// growth returns the steady growth in bytes per second, or 0. It tries the longest period first, down to about a minute, so that a
-// recent trend shows too.
-func growth(samples []sample) float64 {
+// growth returns the steady growth in bytes per second, or 0, and the number of samples that show it. It tries the longest period
+// first, down to about a minute, so that a recent trend shows too.
+func growth(samples []sample) (float64, int) {
 	for n := len(samples) / parts; n >= 2; n /= 2 {
 		recent := samples[len(samples)-n*parts:]
 		rate := steadyGrowth(recent, n)
 		if last := recent[len(recent)-n:]; rate > 0 && float64(last[n-1].used-last[0].used) < rate*last[n-1].at.Sub(last[0].at).Seconds()/2 &&
 			slices.IsSortedFunc(last, byUse) {
-			return 0 // it has slowed down
+			return 0, 0 // it has slowed down
 		} else if rate > 0 {
-			return rate
+			return rate, len(recent)
 		}
 	}
-	return 0
+	return 0, 0
 }
 
 func byUse(a, b sample) int { return cmp.Compare(a.used, b.used) }

@@ -38,6 +38,7 @@ scripts can match them. This page is generated from the catalog of codes.
 | ~remedy.commands~ | Complete admin commands that are safe to run now, in order. They lose no data |
 | ~remedy.alternatives~ | Commands to run only if their ~condition~ holds, which the cluster cannot check. The condition states any data loss |
 | ~machine~ | The unreachable machine that causes the problem, with its ~host~. The CLI and the dashboard show all such problems as one |
+| ~caused_by~ | The ~code~ and ~subject~ of the problem that causes this one. The CLI and the dashboard show it under that problem |
 | ~text~ | The cause, evidence and remedy as one sentence. A leader of an older version reports only this, ~level~, ~code~ and ~machine~ |
 
 A replica that is out of sync because of a scale, rolling restart, drain or switchover is reported as a notice.

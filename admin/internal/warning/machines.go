@@ -129,11 +129,7 @@ func (r *Remedy) addAlternative(a Alternative) {
 	if at < 0 {
 		at, r.Alternatives = len(r.Alternatives), append(r.Alternatives, Alternative{Condition: a.Condition})
 	}
-	for _, c := range a.Commands {
-		if !slices.ContainsFunc(r.Alternatives[at].Commands, func(other Command) bool { return slices.Equal(other, c) }) {
-			r.Alternatives[at].Commands = append(r.Alternatives[at].Commands, c)
-		}
-	}
+	r.Alternatives[at].Commands = union(r.Alternatives[at].Commands, a.Commands)
 }
 
 // hostOfMachine returns the host of a node, which may have been removed. It returns "" for any other name.

@@ -53,6 +53,7 @@ type Warning struct {
 	Cause    string    `json:"cause,omitempty" doc:"What is wrong"`
 	Evidence *[]string `json:"evidence,omitempty" doc:"Supporting observations, such as the key count of each copy"`
 	Remedy   *Remedy   `json:"remedy,omitempty"`
+	CausedBy Ref       `json:"caused_by,omitzero" doc:"The problem that this one is an effect of"`
 }
 
 // Subject is the object that has a problem.

@@ -5,6 +5,7 @@ import { cancelTask, drain, restart, scale, undrain } from "../actions/machines.
 import { h } from "../dom.js";
 import { bytes, plural } from "../format.js";
 import { Resource } from "../resource.js";
+import { store } from "../store.js";
 import { button, callout, card, groupChip, lamp, page, withData } from "../ui.js";
 import { removeButton } from "./nodes.js";
 
@@ -122,11 +123,24 @@ function nodeState(node, managed) {
 /** @type {Record<string, string>} */
 const levels = { ready: "ok", up: "ok", starting: "busy", started: "busy", syncing: "busy", removing: "idle", unknown: "idle", unavailable: "alarm", down: "alarm" };
 
+/**
+ * Returns the most severe problem of a server, which may respond and replicate nevertheless.
+ * @param {Server} s
+ */
+function problemOf(s) {
+  /** @type {import("./problems.js").Warning[]} */
+  const warnings = store.data.overview?.warnings ?? [];
+  return warnings.find((w) => w.level !== "notice"
+    && (w.subject?.id === s.addr || (w.code === "refused" && w.group === s.group && s.role === "master")));
+}
+
 /** @param {Server} s */
 function serverRow(s) {
+  const problem = levels[s.state] === "ok" && problemOf(s);
   return h("li", {},
     h("div", {}, h("a", { href: `#/groups/${s.group}` }, groupChip(s.group)), " ", h("span", { class: s.role === "master" ? "strong" : null }, s.role),
       h("span", { class: "note block" }, s.addr, s.external && ", external")),
-    lamp(levels[s.state] ?? "warning", s.state),
+    problem ? lamp(problem.level === "degraded" ? "warning" : "alarm", "sick") : lamp(levels[s.state] ?? "warning", s.state),
+    problem && h("p", { class: "note" }, problem.cause),
     s.error && h("p", { class: "note" }, s.error));
 }

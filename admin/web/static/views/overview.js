@@ -28,8 +28,8 @@ function warnings(o) {
   const [level, words] = healths[o.health] ?? ["idle", o.health];
   const fresh = store.data.groups?.length === 0;
   // A cluster without groups gets the next step to take instead of this warning.
-  const urgent = o.warnings.filter((w) => w.level !== "notice" && !(fresh && w.code === "slots-unassigned"));
-  const notices = o.warnings.filter((w) => w.level === "notice");
+  const urgent = o.warnings.filter((w) => (w.level !== "notice" || w.caused_by) && !(fresh && w.code === "slots-unassigned"));
+  const notices = o.warnings.filter((w) => w.level === "notice" && !w.caused_by);
   return h("section", { class: "health", "aria-label": "Health", key: "health" },
     h("p", { class: `headline ${level}` }, lamp(level, words)),
     fresh && callout("notice",

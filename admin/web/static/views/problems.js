@@ -1,4 +1,4 @@
-// Problems with their evidence and remedies. Those that one failed machine causes are one alert.
+// Problems with their evidence and remedies. Those that have one cause, such as a failed machine, are one alert.
 
 import { command, commandLine } from "../command.js";
 import { h } from "../dom.js";
@@ -9,24 +9,41 @@ import { callout } from "../ui.js";
  * @typedef {{condition: string, commands: string[][]}} Alternative
  * @typedef {{advice: string, commands?: string[][], alternatives?: Alternative[]}} Remedy
  * @typedef {{level: string, code: string, text: string, machine?: string, host?: string, subject?: {kind: string, id: string}, group?: number,
- *   cause?: string, evidence?: string[], remedy?: Remedy}} Warning An older leader sends only the first four fields.
+ *   cause?: string, evidence?: string[], remedy?: Remedy, caused_by?: {code: string, subject: {id: string}}}} Warning
+ *   An older leader sends only the first four fields.
  */
 
 /** @param {Warning[]} warnings Most severe first. */
 export function problems(warnings) {
   /** @type {Map<string | Warning, Warning[]>} */
   const alerts = new Map();
-  for (const w of warnings) alerts.set(w.machine ?? w, [...alerts.get(w.machine ?? w) ?? [], w]);
-  return [...alerts.values()].map((list) => (list.length > 1 ? machineAlert(list) : problem(list[0])));
+  for (const w of warnings) {
+    const cause = w.machine ?? warnings.find((c) => c.code === w.caused_by?.code && c.subject?.id === w.caused_by.subject.id) ?? w;
+    alerts.set(cause, [...alerts.get(cause) ?? [], w]);
+  }
+  return [...alerts].map(([cause, list]) => {
+    if (typeof cause !== "string") return problem(cause, list);
+    return list.length > 1 ? machineAlert(list) : problem(list[0], list);
+  });
 }
 
 /** @type {Record<string, string>} */
 const levels = { down: "alarm", critical: "alarm", notice: "notice" };
 
-/** @param {Warning} w */
-function problem(w) {
-  return h("div", {}, callout(levels[w.level] ?? "warning", h("p", { class: "strong" }, w.cause ?? w.text), details(w), link(w)));
+/**
+ * @param {Warning} w
+ * @param {Warning[]} all The problem and its effects, most severe first.
+ */
+function problem(w, all) {
+  const effects = all.filter((e) => e !== w);
+  return h("div", {}, callout(levels[all[0].level] ?? "warning", h("p", { class: "strong" }, w.cause ?? w.text),
+    effects.length > 0 && h("ul", { class: "consequences", "aria-label": "Effects" }, effects.map((e) => h("li", {}, e.cause))),
+    details(w), link(w),
+    effects.length > 0 && h("details", { class: "more" }, h("summary", {}, "Remedies for the effects"), effects.map(lines))));
 }
+
+/** @param {Warning} w */
+const lines = (w) => [h("p", { class: "strong" }, w.cause ?? w.text), details(w)];
 
 /** @param {Warning} w */
 function details({ evidence, remedy }) {
@@ -70,7 +87,6 @@ function machineAlert(warnings) {
   const servers = warnings.filter((w) => w.code === "server-down").length;
   const urgent = warnings.filter((w) => w.level !== "degraded" || w.code === "node-awaited");
   const others = warnings.filter((w) => !urgent.includes(w));
-  const lines = (/** @type {Warning} */ w) => [h("p", { class: "strong" }, w.cause ?? w.text), details(w)];
   return h("div", { key: `machine ${machine}` }, callout(levels[level] ?? "warning",
     h("p", { class: "strong" }, `Machine ${machine}${host ? ` at ${host}` : ""} is unreachable`, servers > 0 && `, with ${plural(servers, "Redis server")}`),
     urgent.map(lines),
