@@ -175,6 +175,7 @@ type Ops struct {
 	health   healthCache
 	stops    stopCache
 	headroom headroom.Tracker
+	surveys  memorySurveys
 	// disks is nil unless TrackHeadroom is running.
 	disks atomic.Pointer[func() map[string]supervisor.Disk]
 	auto  autoRules

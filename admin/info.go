@@ -124,6 +124,9 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 			v.Totals.Data = sumOf(groups, func(g Group) *int64 { return g.Memory })
 		}
 	}
+	if room := v.Headroom.Memory; room != nil && slices.ContainsFunc(v.Warnings, func(w Warning) bool { return w.Group == room.Group && warning.LacksMemory(w) }) {
+		room.FullInSeconds, room.Command = nil, nil // only the problem knows which remedy works
+	}
 	warning.Link(state, v.Warnings)
 	v.Health = warning.Health(v.Warnings)
 	v.text = func(v Overview) []byte { return infoText(v, state, status, groups, jobs) }

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"codis/admin/internal/warning"
@@ -11,8 +12,13 @@ import (
 	"codis/raftstore/topology"
 )
 
-// WatchProblems records in the history when serious problems begin and end. It runs on the leader until ctx is done.
+// WatchProblems records in the history when serious problems begin and end, and finds out what fills the groups that lack memory.
+// It runs on the leader until ctx is done.
 func (o *Ops) WatchProblems(ctx context.Context) {
+	var surveying sync.WaitGroup
+	defer o.surveys.track(nil)
+	defer surveying.Wait()
+	surveying.Go(func() { o.surveyMemory(ctx) })
 	var recorder warning.Recorder
 	for {
 		select {
@@ -22,6 +28,7 @@ func (o *Ops) WatchProblems(ctx context.Context) {
 		}
 		state, now := o.cfg.Store.State(), time.Now()
 		warnings := o.warnings(state, o.cfg.Store.Status(), o.cfg.Health(), now)
+		o.surveys.track(warnings)
 		if state.Format < topology.ProblemsFormat || state.Sites.Successor != nil || len(state.Groups) == 0 {
 			continue
 		}
@@ -40,6 +47,6 @@ func (o *Ops) warnings(state *topology.State, status raftstore.Status, health ma
 		State: state, Status: status, Servers: health, Prospects: o.failoverReadiness(state, health), PeerSecret: o.cfg.PeerSecret,
 		Held: o.holds.Observe(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: errorsByNode(o.cfg.TLSErrors),
 		ReloadErrors: errorsByNode(o.cfg.ReloadErrors), Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Nodes: o.nodeReports(),
-		Certificates: o.certificates(status.ID), Secrets: o.secretObservation(), Skew: o.skew.Load(), Now: now,
+		Certificates: o.certificates(status.ID), Secrets: o.secretObservation(), Skew: o.skew.Load(), Contents: o.surveys.contents(), Now: now,
 	})
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // redactor hides the key names that a caller may not read. Every result and error of an operation passes through it, so handlers
-// can ignore the caller's key patterns. It recognizes keys in the JSON field "key", requests in the JSON field "args", and keys
+// can ignore the caller's key patterns. It recognizes keys in the JSON fields "key" and "key_prefix", requests in "args", and keys
 // quoted in messages (see usertext.Redact).
 type redactor struct {
 	user *acl.User
@@ -52,7 +52,7 @@ func (r redactor) copy(v reflect.Value, field string) reflect.Value {
 	}
 	switch v.Kind() {
 	case reflect.String:
-		if field != "key" {
+		if field != "key" && field != "key_prefix" {
 			out.SetString(usertext.Redact(v.String(), r.visible))
 		} else if !r.visible(v.String()) {
 			out.SetString(usertext.Hidden)

@@ -24,7 +24,7 @@ func requestOperations() []Operation {
 		Help:     "Find the keys that use the most memory",
 		About:    "Queries the memory usage of every key on all masters, in about five seconds per million keys per master.",
 		Examples: []string{"codis bigkeys", "codis bigkeys 100"},
-	}}
+	}, prefixesOperation()}
 }
 
 // Requests holds the cluster's command statistics, hot keys and slow requests.

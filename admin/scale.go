@@ -1,13 +1,17 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"strconv"
+	"time"
 
 	"codis/admin/fleet"
 	"codis/admin/internal/operation"
+	"codis/admin/internal/warning"
 	"codis/migrate/failover"
 	"codis/raftstore/topology"
 )
@@ -16,7 +20,7 @@ func scaleOperations() []Operation {
 	return []Operation{{
 		Name: "CODIS.SCALE", HTTP: "scale POST /scale", Takes: TakesServers, AwaitsRules: true, Do: operation.Change((*Ops).scale),
 		Help: "Set the number of groups and replicas on managed servers",
-		About: "Starts or removes servers on the nodes that run with --servers, distributes the slots evenly, and spreads\n" +
+		About: "Starts or removes servers on the nodes that run with --servers, distributes the data evenly, and spreads\n" +
 			"servers and masters across the nodes. Without options, it only spreads them. CODIS.SERVERS shows the progress.",
 		Examples: []string{"codis scale --groups 3 --replicas 1", "codis scale --groups 6 --dry-run", "codis scale --convert"},
 	}, {
@@ -88,7 +92,11 @@ func (o *Ops) checkScale(ctx context.Context, v fleet.View, l topology.Layout) e
 	for _, id := range l.Task.Add {
 		grown.Groups[id] = topology.Group{ID: id}
 	}
-	moves, err := topology.PlanRebalance(&grown, topology.RebalanceInput{By: topology.BySlots, Weights: weightsOf(&grown, l.Task)})
+	in := topology.ScaleInput{Remove: l.Task.Remove}
+	if len(l.Task.Add) == 0 {
+		in = o.scaleInput(ctx, v.State, l.Task)
+	}
+	moves, _, err := topology.PlanScale(&grown, in)
 	if err != nil {
 		return err
 	}
@@ -109,14 +117,46 @@ func withoutForce(err error) error {
 	return err
 }
 
-func weightsOf(s *topology.State, t topology.Task) Weights {
-	weights := Weights{}
-	for _, id := range t.Remove {
-		if _, exists := s.Groups[id]; exists {
-			weights[id] = 0
+const (
+	// minImbalance is the number of bytes that a scale always tolerates above the mean.
+	minImbalance = 1 << 20
+	// scaleSurveyTime limits the measurement for a scale, so that its step has time left for the preflight checks.
+	scaleSurveyTime = 40 * time.Second
+)
+
+// scaleInput measures the groups for a scale. If that fails, the plan treats all slots alike.
+func (o *Ops) scaleInput(ctx context.Context, s *topology.State, t topology.Task) topology.ScaleInput {
+	in, health := topology.ScaleInput{Remove: t.Remove, Tolerance: minImbalance}, o.cfg.Health()
+	ctx, cancel := context.WithTimeout(ctx, scaleSurveyTime)
+	defer cancel()
+	var err error
+	if in.Load, _, err = o.measure(ctx, s, topology.ByMemory); err != nil {
+		o.log.Warn("cannot measure the data for a scale", "error", err)
+	}
+	var counts []int
+	var limits []int64
+	for id, slots := range warning.SlotsPerGroup(s) {
+		h := health[s.Groups[id].Master]
+		if counts, limits = append(counts, slots), append(limits, cmp.Or(h.MaxMemory, h.HostMemory())); warning.NearlyFull(h) {
+			in.Full = append(in.Full, id)
 		}
 	}
-	return weights
+	// Unequal slot counts are deliberate. Equal ones stay so in a nearly empty cluster, whose data says little about its future.
+	if slices.Max(counts)-slices.Min(counts) <= 1 && !hasLargeUnit(s, in.Load) {
+		in.Tolerance = max(minImbalance, slices.Min(limits)/20)
+	}
+	return in
+}
+
+// hasRebalanced reports whether a rebalance has completed during a task, and has drained the groups that the task removes.
+func hasRebalanced(s *topology.State, t topology.Task) bool {
+	owned := warning.SlotsPerGroup(s)
+	for _, j := range s.Jobs {
+		if j.ID > t.ID && j.Kind == topology.JobRebalance && j.State == topology.JobDone {
+			return !slices.ContainsFunc(t.Remove, func(id int) bool { return owned[id] > 0 })
+		}
+	}
+	return false
 }
 
 func (o *Ops) submit(ctx context.Context, who Caller, p Preview, r fleet.Request) (Planned, error) {
@@ -154,7 +194,12 @@ func (o *Ops) FleetOperations() fleet.Operations {
 				_, err := o.assignAuto(ctx, who, none{})
 				return false, err
 			}
-			moved, err := o.rebalance(ctx, who, Rebalance{Weights: weightsOf(s, t), MoveOptions: MoveOptions{Separate: t.Separate}})
+			in := o.scaleInput(ctx, s, t)
+			moves, bySlots, err := topology.PlanScale(s, in)
+			if err != nil || (!bySlots || in.Load == nil) && hasRebalanced(s, t) { // sizes keep changing, so another plan would rarely be empty
+				return err == nil, err
+			}
+			moved, err := o.move(ctx, who, Preview{}, MoveOptions{Separate: t.Separate}, topology.JobCreate{Kind: topology.JobRebalance, Moves: moves}, nil, nil)
 			return err == nil && moved.Job == nil, withoutForce(err)
 		},
 	}

@@ -26,6 +26,7 @@ func TestRequestsBecomeCommands(t *testing.T) {
 		{"GET /history?count=5", "", "CODIS.HISTORY 5"},
 		{"GET /requests", "", "CODIS.REQUESTS"},
 		{"GET /keys/big?count=5", "", "CODIS.BIGKEYS 5"},
+		{"GET /keys/prefixes?count=5", "", "CODIS.BIGKEYS PREFIXES COUNT 5"},
 		{"GET /colocation/suggestions", "", "CODIS.COLOCATE SUGGEST"},
 		{"DELETE /colocation/suggestions", "", "CODIS.COLOCATE FORGET"},
 		{"GET /fsck", "", "CODIS.FSCK"},

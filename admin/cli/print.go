@@ -61,6 +61,8 @@ func (s *session) print(result any, args []string) error {
 		return s.printLines(append([]string{"OK"}, a.Notes...)...)
 	case admin.List[admin.KeptCopy]:
 		return s.printKept(a)
+	case admin.MemoryByPrefix:
+		return s.printPrefixes(a)
 	case admin.Backups:
 		return s.printBackups(a)
 	case admin.Configured:

@@ -197,11 +197,16 @@ func (l *Load) add(ctx context.Context, c *resp.Client, s Survey, p Page, seen s
 			into = l.Slots
 		}
 		into.add(slots[i], topology.SlotLoad{Bytes: r.Int}) // 0 if the key was deleted after the scan
-		if n := len(l.Biggest); s.Biggest > 0 && r.Int > 0 && (n < s.Biggest || r.Int > l.Biggest[n-1].Bytes) {
+		if l.amongBiggest(r.Int, s.Biggest) {
 			l.addBiggest(BigKey{Key: string(names[i]), Bytes: r.Int, DB: p.DB, Slot: slots[i]}, s.Biggest)
 		}
 	}
 	return nil
+}
+
+func (l *Load) amongBiggest(bytes int64, limit int) bool {
+	n := len(l.Biggest)
+	return limit > 0 && bytes > 0 && (n < limit || bytes > l.Biggest[n-1].Bytes)
 }
 
 // addBiggest inserts a key into l.Biggest, replacing any duplicate that SCAN returned earlier.

@@ -156,7 +156,11 @@ type Load struct {
 	Keys, Memory int64
 	// Counted is the part of Memory that maxmemory limits, which excludes replication and AOF buffers.
 	Counted int64
-	Evicted int64
+	// Resident is the size of the process in RAM.
+	Resident int64
+	// Dataset, ClientBuffers, Scripts and BacklogMemory are parts of Counted.
+	Dataset, ClientBuffers, Scripts, BacklogMemory int64
+	Evicted                                        int64
 	// OpsPerSecond includes the cluster's own commands. Hits and Misses count keyspace lookups.
 	OpsPerSecond, Clients, Hits, Misses int64
 	CPU                                 time.Duration

@@ -13,7 +13,27 @@ type Symptoms struct {
 	stalls stalls
 	// refusedAt is when the server last rejected a connection or closed one for lack of memory.
 	refusedAt time.Time
+	evictions evictions
 }
+
+// evictions counts the evicted keys in the current and the previous period of evictionPeriod.
+type evictions struct {
+	current, previous int64
+	since             time.Time
+}
+
+const evictionPeriod = 30 * time.Second
+
+func (e evictions) add(keys int64, now time.Time) evictions {
+	if now.Sub(e.since) >= evictionPeriod {
+		e = evictions{previous: e.current, since: now}
+	}
+	e.current += max(keys, 0) // CONFIG RESETSTAT lowers the total
+	return e
+}
+
+// RecentlyEvicted returns the number of keys that the server has evicted in the last 30 to 60 seconds.
+func (s Symptoms) RecentlyEvicted() int64 { return s.evictions.current + s.evictions.previous }
 
 // vitals are the fields of a full INFO reply that show trouble.
 type vitals struct {
@@ -92,6 +112,9 @@ func (h Health) symptomsAfter(o observation) Symptoms {
 	}
 	if h.Told.IsZero() { // the totals have no earlier value
 		return s
+	}
+	if o.load != nil {
+		s.evictions = s.evictions.add(o.load.Evicted-h.Evicted, o.at)
 	}
 	if s.refused > h.refused {
 		s.refusedAt = o.at

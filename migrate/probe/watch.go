@@ -458,7 +458,8 @@ func (o *observation) readAll(addr string, r resp.Reply) {
 		Memory: info.Int("used_memory"), Counted: info.Int("used_memory") - info.Int("mem_not_counted_for_evict"), Evicted: info.Int("evicted_keys"),
 		OpsPerSecond: info.Int("instantaneous_ops_per_sec"), Clients: info.Int("connected_clients"),
 		Hits: info.Int("keyspace_hits"), Misses: info.Int("keyspace_misses"), CPU: seconds(info["used_cpu_sys"]) + seconds(info["used_cpu_user"]),
-		FullSyncs: info.Int("sync_full"),
+		FullSyncs: info.Int("sync_full"), Resident: info.Int("used_memory_rss"), Dataset: info.Int("used_memory_dataset"),
+		ClientBuffers: info.Int("mem_clients_normal"), Scripts: info.Int("used_memory_scripts"), BacklogMemory: info.Int("mem_replication_backlog"),
 	}
 	for _, keys := range redis.ParseKeyspace(info) {
 		load.Keys += keys

@@ -34,8 +34,8 @@ const (
 	chooseCopy     = "Start the group's other servers. Otherwise compare the key counts and choose a copy; see [Server restarts](restarts.md)"
 	removeLostNode = "Start the node. If its machine is permanently lost, run `codis node remove ID`"
 	addRule        = "Run the suggested commands; see [Co-location rules](colocation.md)"
-	raiseMemory    = "Raise `maxmemory` on the group's servers, or run `codis rebalance --by memory`"
-	raiseManaged   = "Run `codis server config set maxmemory SIZE` or `codis rebalance --by memory`"
+	raiseMemory    = "Free the [named consumer](memory.md#a-group-is-full), raise `maxmemory` on the group's servers, or rebalance if that is offered"
+	raiseManaged   = "Free the named consumer, run `codis server config set maxmemory SIZE`, or rebalance or scale if that is offered"
 	orSwitch       = ". An [unfit master](failover.md#sick-masters) can be switched over"
 	moveServer     = "Make room on a node elsewhere, then run `codis scale`"
 )
@@ -91,6 +91,9 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "restart-unguarded", Meaning: "Replicas could synchronize with a master that restarts empty", Remedy: "Meet the requirements of the `restart-guard` setting"},
 	{Code: "memory-high", Meaning: "A master without eviction uses over 90% of `maxmemory`", Remedy: raiseMemory, Managed: raiseManaged, Commands: true},
 	{Code: "memory-full", Meaning: "A master rejects writes with `-OOM`", Remedy: raiseMemory, Managed: raiseManaged, Commands: true},
+	{Code: "mass-eviction", Meaning: "A master has evicted a quarter of its keys within a minute", Remedy: "Free the [named consumer](memory.md#a-group-is-full), or raise `maxmemory`"},
+	{Code: "memory-resident", Meaning: "A server's resident memory exceeds its used memory by half, and by 64 MB", Commands: true,
+		Remedy: "If the machine needs the memory, restart the server while it is a replica", Managed: "If the machine needs the memory, run `codis server restart`"},
 	{Code: "refused", Meaning: "Clients get `-MISCONF`, `-READONLY`, `-NOREPLICAS` or `-NOPERM`", Commands: true,
 		Remedy: "Fix the reported cause. If a master cannot persist its data, switch over to a replica"},
 }}, {"Sick servers", []Entry{

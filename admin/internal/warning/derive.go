@@ -42,6 +42,8 @@ type Observation struct {
 	Secrets Secrets
 	// Skew is the load of the automatic co-location rules. Only the leader has it.
 	Skew *Skew
+	// Contents describes the data of the groups that lack memory, by ID. Only the leader has it.
+	Contents map[int]Contents
 	// Held is the pause duration of each batch, by epoch.
 	Held map[uint64]time.Duration
 }

@@ -4,14 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-
-	"codis/migrate/probe"
-	"codis/raftstore/topology"
-	"codis/router/bytesize"
 )
-
-// nearlyFull is the fraction of maxmemory that triggers a notice.
-const nearlyFull = 0.9
 
 // refusals warns about requests that servers reject because of their own state.
 func (c *collector) refusals() {
@@ -29,6 +22,8 @@ func (c *collector) refusals() {
 	for _, id := range slices.Sorted(maps.Keys(c.State.Groups)) {
 		g := c.State.Groups[id]
 		c.memory(g, full[id])
+		c.eviction(g)
+		c.resident(g)
 		if c.Servers[g.Master].CannotPersist && !misconfigured[id] {
 			c.refused(ErrorRate{Code: "MISCONF", Group: new(int64(id))})
 		}
@@ -74,37 +69,4 @@ func rateText(code string, rate float64) string {
 		return "-" + code
 	}
 	return fmt.Sprintf("-%s %s per second", code, perSecond(rate))
-}
-
-// memory warns about a master at or near maxmemory. refused is its rate of OOM errors.
-func (c *collector) memory(g topology.Group, refused float64) {
-	h, share := c.Servers[g.Master], 0.0
-	if h.State == probe.StateUp && h.MaxMemory > 0 && h.Policy == "noeviction" {
-		share = float64(h.Counted) / float64(h.MaxMemory)
-	}
-	p := Problem{Level: LevelCritical, Code: "memory-full", Subject: Server(g.Master), Group: g.ID}
-	limit, full := "maxmemory "+bytesize.Format(h.MaxMemory), fmt.Sprintf("group %d rejects writes because its master %s is out of memory", g.ID, g.Master)
-	switch {
-	case refused > 0:
-		p.Cause = full + because(limit+", "+rateText("OOM", refused))
-	case share > 1:
-		p.Cause = full + because(limit)
-	case share > nearlyFull:
-		p.Level, p.Code = LevelNotice, "memory-high"
-		p.Cause = fmt.Sprintf("group %d's master %s is nearly out of memory (%.0f %% of %s) and will reject writes at the limit", g.ID, g.Master, 100*share, limit)
-	default:
-		return
-	}
-	p.Remedy = Advise("raise its limit with CONFIG SET maxmemory on the group's servers, or add a group")
-	if c.managed(g.Master) { // the node would revert a direct CONFIG SET
-		p.Remedy = Advise("raise its limit, or add groups with CODIS.SCALE")
-		if wanted := max(h.MaxMemory, h.Counted) * 3 / 2; wanted > 0 {
-			size := fmt.Sprintf("%dmb", wanted>>20+1)
-			p.Remedy = p.Remedy.Or("if the machines have "+size+" of memory for each server", Cmd("CODIS.SERVER.CONFIG", "SET", "maxmemory", size))
-		}
-	}
-	if len(c.State.Groups) > 1 {
-		p.Remedy = p.Remedy.Or("if the other groups have room", Cmd("CODIS.REBALANCE", "BY", "memory"))
-	}
-	c.add(p)
 }

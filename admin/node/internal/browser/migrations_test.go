@@ -157,6 +157,12 @@ func TestPageChangesConfiguration(t *testing.T) {
 	p.check("big keys")
 	p.screenshot(screenshotDir(t), "big-keys", false)
 	p.press(kb.Escape)
+	p.visit("keys")
+	p.click("Memory by prefix…")
+	p.click("Sample")
+	p.see("in 1 key, of which 1 were scanned")
+	p.review("prefixes")
+	p.press(kb.Escape)
 
 	p.visit("groups")
 	p.clickOn(`document.querySelector("[name=reads][value=replica]")`)

@@ -47,6 +47,8 @@ var remedyCases = []remedyCase{
 	{"replica-diverged", "same version", managedReplicaDiverged},
 	{"memory-high", "other groups have room", masterNearlyFull},
 	{"memory-full", "of memory for each server", managedMasterFull},
+	{"memory-full", "room for more servers", runawayList},
+	{"memory-resident", "needs the memory", fragmented},
 	{"memory-overcommitted", "data fits", memoryOvercommitted},
 	{"no-replica", "has room", func(t *testing.T) *operator { return managed(nodetest.NewSite(t, 1, 1), 1, 0) }},
 	{"group-empty", "should hold data", withEmptyGroup},

@@ -135,6 +135,8 @@ func TestMasterWithAFullDiskIsReplaced(t *testing.T) {
 	g.Run("config set failover no")
 	g.inject(all[0], "full", 1)
 	nodetest.AwaitWarning(t, g.addr, "disk-failing", "No space left on device", "the failover setting is no")
+	nodetest.WaitFor(t, "one problem with its effect", func() error { return nodetest.Lacks(g.Run("info"), "- group 1 rejects writes") })
+	nodetest.WantText(t, g.Run("servers"), " sick ")
 	g.awaitMaster(all[0])
 	g.Run("config set failover yes")
 	g.awaitMaster(all[1])
@@ -175,6 +177,30 @@ func TestReplacedMasterLeavesAnEndlessScript(t *testing.T) {
 	g.Run("group promote 1 " + all[1].Addr + " --force")
 	g.Relax()
 	g.VerifyIntact(before)
+}
+
+func TestCrashWithoutLossReportsNone(t *testing.T) {
+	g := newGroup(t, 1)
+	resptest.Needs(t, 7, 0)
+	all := g.servers()
+	nodetest.FillKeys(t, g.addr, 500)
+	resptest.WaitFor(t, "the replication", func() bool { return g.Direct(all[0].Addr, "DBSIZE").Int == g.Direct(all[1].Addr, "DBSIZE").Int })
+	killed := time.Now()
+	nodetest.Must(t, syscall.Kill(*all[0].PID, syscall.SIGKILL))
+	g.Await("a new process", func(f admin.Fleet) bool {
+		pid := nodetest.MachineOf(f, all[0].node).Servers[0].PID
+		return pid != nil && *pid != *all[0].PID
+	})
+	if time.Since(killed) > 2*time.Second {
+		t.Log("the restart was so slow that it may count as a reboot")
+		return
+	}
+	nodetest.WaitText(t, g.addr, "CODIS.HISTORY", "is done")
+	g.Settled()
+	history := g.Run("history")
+	if t.Log(history); strings.Contains(history, "at most") {
+		t.Error("the history reports a loss")
+	}
 }
 
 func TestRepeatedCrashesAreAProblem(t *testing.T) {

@@ -1,10 +1,20 @@
-// The dialog that looks for big keys.
+// The dialogs that look for big keys and prefixes.
 
 import { get } from "../api.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { bytes } from "../format.js";
 import { table } from "../ui.js";
+import { prefixes } from "../views/prefixes.js";
+
+// findPrefixes samples the memory by prefix.
+export function findPrefixes() {
+  openDialog({
+    title: "Memory by prefix", submit: "Sample",
+    body: () => h("ul", { class: "consequences" }, h("li", {}, "Scans the keys of all masters for up to three seconds, and extrapolates the rest.")),
+    run: async () => ({ body: prefixes(await get("/keys/prefixes")) }),
+  });
+}
 
 // findBig asks all masters for their biggest keys.
 export function findBig() {

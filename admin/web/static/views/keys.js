@@ -1,5 +1,6 @@
 // Keys: the metadata of one key, and the start of its value as text.
 
+import { findBig, findPrefixes } from "../actions/requests.js";
 import { post } from "../api.js";
 import { h } from "../dom.js";
 import { bytes, dash, plural, span } from "../format.js";
@@ -19,7 +20,8 @@ export const keys = {
   title: "Keys",
   needs: [],
   enter: () => delete store.data[inspected.path],
-  render: () => page({ title: "Keys", lead: "Inspect a key with your user's permissions.", actions: null },
+  render: () => page({ title: "Keys", lead: "Inspect a key with your user's permissions.",
+    actions: [button("Memory by prefix…", { click: findPrefixes }), button("Find big keys…", { click: findBig })] },
     h("form", { class: "lines", key: "inspect", on: { submit } },
       h("div", { class: "row key-form" },
         field({ label: "Key", id: "key" }, h("input", { id: "key", name: "key", type: "text", autocomplete: "off", spellcheck: "false", placeholder: "user:42" })),

@@ -1,0 +1,234 @@
+package keyspace
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	"codis/migrate/redis"
+	"codis/raftstore/topology"
+	"codis/router/affinity"
+	"codis/router/resp"
+)
+
+const (
+	// maxPrefixes is the number of prefixes that are told apart in a database. Further ones count as the empty prefix.
+	maxPrefixes = 4096
+	// minMeasured is the number of keys of each prefix that are measured even beyond Survey.MaxKeys.
+	minMeasured = 1000
+	// minOutliers is the number of outliers from which they are typical of their prefix, and so are extrapolated.
+	minOutliers = 4
+)
+
+// Prefix is the estimated size of the keys that share a prefix.
+type Prefix struct {
+	Prefix     string `json:"key_prefix" doc:"Empty for the keys without a prefix, and for rare prefixes if there are thousands"`
+	Keys       int64  `json:"keys"`
+	Bytes      int64  `json:"bytes" doc:"Size as estimated by MEMORY USAGE"`
+	NoTTLKeys  int64  `json:"no_ttl_keys" doc:"Number of keys that never expire"`
+	NoTTLBytes int64  `json:"no_ttl_bytes" doc:"Size of the keys that never expire"`
+}
+
+func (p *Prefix) add(more Prefix, factor float64) {
+	scaled := func(n int64) int64 { return int64(float64(n)*factor + 0.5) }
+	p.Keys, p.Bytes = p.Keys+scaled(more.Keys), p.Bytes+scaled(more.Bytes)
+	p.NoTTLKeys, p.NoTTLBytes = p.NoTTLKeys+scaled(more.NoTTLKeys), p.NoTTLBytes+scaled(more.NoTTLBytes)
+}
+
+// SumPrefixes adds up the entries that have the same prefix, and sorts the result by size, largest first.
+func SumPrefixes(list []Prefix) []Prefix {
+	sums := map[string]Prefix{}
+	for _, p := range list {
+		p.add(sums[p.Prefix], 1)
+		sums[p.Prefix] = p
+	}
+	return slices.SortedFunc(maps.Values(sums), func(a, b Prefix) int {
+		return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Prefix, b.Prefix))
+	})
+}
+
+// Usage is the result of MeasurePrefixes. Its Slots have only Bytes.
+type Usage struct {
+	Load
+	// Prefixes is sorted by size, largest first.
+	Prefixes []Prefix
+}
+
+// MeasurePrefixes is like Measure, but counts by prefix. Names are much cheaper than sizes, so it continues after s.MaxKeys until
+// s.Until, and then measures only the keys of rare prefixes. It ignores s.Classify, s.Memory, s.DB and s.Keys.
+func MeasurePrefixes(ctx context.Context, s Survey) (Usage, error) {
+	c, err := redis.Dial(ctx, s.Target)
+	if err != nil {
+		return Usage{}, err
+	}
+	defer c.Close()
+	sizes, err := databases(ctx, c.Do)
+	if err != nil {
+		return Usage{}, err
+	}
+	var u Usage
+	var left int64
+	u.Slots = map[int]topology.SlotLoad{}
+	for _, keys := range sizes {
+		left += keys
+	}
+	for _, db := range slices.Sorted(maps.Keys(sizes)) {
+		scan := prefixScan{Survey: s, usage: &u, c: c, db: db, tallies: map[string]*tally{"": {}}}
+		if !s.Until.IsZero() { // each database gets its share of the time
+			scan.Until = time.Now().Add(time.Duration(float64(time.Until(s.Until)) * float64(sizes[db]) / float64(max(left, 1))))
+		}
+		if err := scan.run(ctx, sizes[db]); err != nil {
+			return Usage{}, fmt.Errorf("database %d: %w", db, err)
+		}
+		left -= sizes[db]
+	}
+	u.Prefixes = SumPrefixes(u.Prefixes)
+	for _, p := range u.Prefixes {
+		u.Keys, u.Bytes = u.Keys+p.Keys, u.Bytes+p.Bytes
+	}
+	err = u.addTypes(ctx, c)
+	return u, err
+}
+
+// tally holds the scanned keys of one prefix.
+type tally struct {
+	ordinary, outliers Prefix
+	unmeasured         int64
+}
+
+// estimate extrapolates to a database that has scale times the scanned keys.
+func (t tally) estimate(scale float64) Prefix {
+	if t.outliers.Keys >= minOutliers {
+		t.ordinary.add(t.outliers, 1)
+		t.outliers = Prefix{}
+	}
+	t.outliers.add(t.ordinary, scale*float64(t.ordinary.Keys+t.unmeasured)/float64(max(t.ordinary.Keys, 1)))
+	return t.outliers
+}
+
+// prefixScan is the state of MeasurePrefixes in one database.
+type prefixScan struct {
+	Survey
+	usage   *Usage
+	c       *resp.Client
+	db      int
+	scanned int64
+	tallies map[string]*tally
+	// longest is the length of the longest prefix in tallies.
+	longest int
+	// slotBytes excludes outliers.
+	slotBytes [topology.SlotCount]int64
+}
+
+func (s *prefixScan) run(ctx context.Context, keys int64) error {
+	if _, err := s.c.Do(ctx, "SELECT", strconv.Itoa(s.db)); err != nil {
+		return err
+	}
+	var skipped int64
+	for page, err := range Selected(ctx, s.c.Do) {
+		if s.scanned > 0 && !s.Until.IsZero() && time.Now().After(s.Until) {
+			skipped = max(0, keys-s.scanned)
+			break
+		}
+		if err = cmp.Or(err, s.add(ctx, page)); err != nil {
+			return err
+		}
+	}
+	u, scale := s.usage, float64(s.scanned+skipped)/float64(max(s.scanned, 1))
+	u.Scanned, u.Total = u.Scanned+s.scanned, u.Total+s.scanned+skipped
+	for name, t := range s.tallies {
+		if p := t.estimate(scale); p.Keys > 0 {
+			p.Prefix = name
+			u.Prefixes = append(u.Prefixes, p)
+		}
+	}
+	for slot, bytes := range s.slotBytes {
+		if bytes > 0 {
+			sample(u.Slots).add(slot, topology.SlotLoad{Bytes: int64(float64(bytes) * scale)})
+		}
+	}
+	return nil
+}
+
+// talliesOf returns the tally of each key. A known prefix wins, because affinity.Prefixes may decide differently for each page.
+func (s *prefixScan) talliesOf(keys []Key) []*tally {
+	tallies := make([]*tally, len(keys))
+	var unknown []string
+	var at []int
+	for i, key := range keys {
+		if tallies[i] = s.knownTally(key.Name); tallies[i] == nil {
+			unknown, at = append(unknown, string(key.Name)), append(at, i)
+		}
+	}
+	for i, prefix := range affinity.Prefixes(unknown) {
+		if s.tallies[prefix] == nil && len(s.tallies) < maxPrefixes {
+			s.tallies[strings.Clone(prefix)], s.longest = new(tally), max(s.longest, len(prefix))
+		}
+		tallies[at[i]] = cmp.Or(s.tallies[prefix], s.tallies[""])
+	}
+	return tallies
+}
+
+// knownTally returns the tally of the longest known prefix of a key that ends with a separator, or nil.
+func (s *prefixScan) knownTally(key []byte) *tally {
+	for end := min(len(key), s.longest); end > 1; end-- {
+		if unicode.IsPunct(rune(key[end-1])) {
+			if t := s.tallies[string(key[:end])]; t != nil {
+				return t
+			}
+		}
+	}
+	return nil
+}
+
+// add counts one page.
+func (s *prefixScan) add(ctx context.Context, p Page) error {
+	var commands [][]string
+	var measured []int
+	tallies := s.talliesOf(p.Keys)
+	for i := range p.Keys {
+		key := &p.Keys[i]
+		if key.Slot = s.Placement.Slot(s.db, key.Name); !s.Owns(key.Slot) {
+			continue
+		}
+		if t := tallies[i]; s.MaxKeys > 0 && s.scanned >= s.MaxKeys && t.ordinary.Keys >= minMeasured {
+			t.unmeasured++
+			s.slotBytes[key.Slot] += t.ordinary.Bytes / t.ordinary.Keys
+			continue
+		}
+		name := string(key.Name)
+		commands, measured = append(commands, []string{"MEMORY", "USAGE", name}, []string{"PTTL", name}), append(measured, i)
+	}
+	s.scanned += int64(len(p.Keys) + len(p.Reserved))
+	replies, err := s.c.Pipeline(ctx, commands...)
+	if err != nil {
+		return err
+	}
+	for i, at := range measured {
+		key, size, ttl := p.Keys[at], replies[2*i], replies[2*i+1]
+		if err := cmp.Or(size.Err(), ttl.Err()); err != nil {
+			return err
+		}
+		one := Prefix{Keys: 1, Bytes: size.Int}
+		if ttl.Int == -1 {
+			one.NoTTLKeys, one.NoTTLBytes = one.Keys, one.Bytes
+		}
+		if t := tallies[at]; one.Bytes >= outlier {
+			t.outliers.add(one, 1)
+			sample(s.usage.Slots).add(key.Slot, topology.SlotLoad{Bytes: one.Bytes})
+		} else if one.Bytes > 0 { // otherwise the key was deleted after the scan
+			t.ordinary.add(one, 1)
+			s.slotBytes[key.Slot] += one.Bytes
+		}
+		if s.usage.amongBiggest(one.Bytes, s.Biggest) {
+			s.usage.addBiggest(BigKey{Key: string(key.Name), Bytes: one.Bytes, DB: s.db, Slot: key.Slot}, s.Biggest)
+		}
+	}
+	return nil
+}
