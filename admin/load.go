@@ -21,7 +21,7 @@ type Load struct {
 	Blockers List[router.Blocker]   `json:"blockers" doc:"Requests that have blocked a server in the last hour, longest first"`
 	Users    List[router.ClientUse] `json:"users" doc:"Load by user in the last few seconds, sorted by server time"`
 	Clients  List[router.ClientUse] `json:"clients" doc:"The same by client name or host. Without the role operate, only the caller's own clients"`
-	Prefixes List[router.PrefixUse] `json:"prefixes" doc:"Most requested key prefixes, by sampling"`
+	Prefixes List[router.PrefixUse] `json:"prefixes" resp:"busy-prefixes" doc:"Most requested key prefixes, by sampling"`
 	Slots    List[SlotUse]          `json:"slots" doc:"The slots with requests, busiest first, by sampling"`
 }
 
@@ -30,6 +30,22 @@ type SlotUse struct {
 	Slot      int     `json:"slot"`
 	Group     int     `json:"group"`
 	PerSecond float64 `json:"per_second" doc:"estimated requests per second"`
+}
+
+// Top is the result of CODIS.TOP.
+type Top struct {
+	operation.Named
+	Load
+	Memory MemoryByPrefix `json:"memory"`
+}
+
+// top reports the load even if no master can be sampled, since a blocked server is a reason to run it.
+func (o *Ops) top(ctx context.Context, who Caller, _ none) (t Top, err error) {
+	t.Load = loadOf(o.cfg.Store.State(), o.cfg.Usage(ctx), who)
+	if t.Memory, err = o.prefixes(ctx, who, prefixesRequest{}); err != nil {
+		t.Memory.Notes = List[string]{"the memory is unknown: " + err.Error()}
+	}
+	return t, nil
 }
 
 // loadOf returns the part of a usage report that the caller may see.

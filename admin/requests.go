@@ -14,9 +14,15 @@ import (
 
 func requestOperations() []Operation {
 	return []Operation{{
+		Name: "CODIS.TOP", HTTP: "top GET /top", Takes: TakesKeys, Do: operation.Read((*Ops).top),
+		Help: "Show which clients and keys cause the load and use the memory",
+		About: "Covers all nodes: the requests that blocked a server, the load by user, client, key prefix and slot, and the\n" +
+			"memory by prefix. Sampling the memory takes a few seconds.",
+		Examples: []string{"codis top", "codis top --json"},
+	}, {
 		Name: "CODIS.REQUESTS", HTTP: "requests GET /requests", Do: operation.Read((*Ops).requests),
-		Help: "Show the load by client, command and key, and slow requests",
-		About: "Covers all nodes. Clients and commands are from the last few seconds. Keys are sampled over at most the last\n" +
+		Help: "Show command statistics, hot keys and slow requests",
+		About: "Covers all nodes. Commands are from the last few seconds, sorted by time spent. Hot keys are sampled over the last\n" +
 			"minute. Slow requests exceeded the setting slowlog-log-slower-than; SLOWLOG GET shows a single node's.",
 		Examples: []string{"codis requests", "codis requests --json"},
 	}, {

@@ -46,6 +46,7 @@ func TestRequestsBecomeCommands(t *testing.T) {
 		{"POST /groups/2/promote", `{"addr":"h:1"}`, "CODIS.GROUP PROMOTE 2 h:1"},
 		{"POST /groups/2/promote", `{"addr":"h:1","force":true,"dry_run":true}`, "CODIS.GROUP PROMOTE 2 h:1 FORCE DRYRUN"},
 		{"POST /groups/2/servers/h:1/resync", `{"force":true}`, "CODIS.GROUP RESYNC 2 h:1 FORCE"},
+		{"GET /top", "", "CODIS.TOP"},
 		{"GET /backups", "", "CODIS.BACKUPS"},
 		{"GET /kept", "", "CODIS.KEPT"},
 		{"GET /journal", "", "CODIS.JOURNAL"},

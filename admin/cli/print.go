@@ -117,6 +117,8 @@ func (s *session) print(result any, args []string) error {
 			table = append(table, []string{fmt.Sprint(c.Epoch), timestamp(c.At), c.Who, c.What})
 		}
 		return s.printTable(table)
+	case admin.Top:
+		return s.printTop(a)
 	case admin.Requests:
 		return s.printRequests(a)
 	case admin.List[admin.Finding]:

@@ -71,7 +71,12 @@ func blockerTable(list []router.Blocker) [][]string {
 	return table
 }
 
-// loadTables returns the tables of users, clients, prefixes and slots.
+func (s *session) printTop(t admin.Top) error {
+	t.Memory.Prefixes = first(t.Memory.Prefixes, topRows)
+	return errors.Join(s.printTables(loadTables(t.Load)...), s.printLines(""), s.printPrefixes(t.Memory))
+}
+
+// loadTables returns the tables of blockers, users, clients, prefixes and slots.
 func loadTables(l admin.Load) [][][]string {
 	figures := []string{"CONNS", "OPS/S", "IN/S", "OUT/S", "SERVER TIME", "LIMITED"}
 	row := func(c router.ClientUse, names ...string) []string {
@@ -102,7 +107,7 @@ func loadTables(l admin.Load) [][][]string {
 	for _, slot := range first(l.Slots, topRows) {
 		slots = append(slots, []string{rate(slot.PerSecond), share(slot.PerSecond), fmt.Sprint(slot.Slot), fmt.Sprint(slot.Group)})
 	}
-	return [][][]string{users, clients, prefixes, slots}
+	return [][][]string{blockerTable(l.Blockers), users, clients, prefixes, slots}
 }
 
 func rate(n float64) string {

@@ -367,6 +367,9 @@ func (p *page) seeRequests(addr string) {
 		if text := p.text(); !strings.Contains(text, "reads per second from") {
 			return errors.New("no cache statistics in " + text)
 		}
-		return nil
+		return nodetest.Lacks(p.text(), "Load by user", "Load by client", "key:*")
 	})
+	p.visit("slots")
+	p.wait("the key's slot to be marked", `document.querySelector(".slot.hot") !== null`)
+	p.visit("requests")
 }
