@@ -75,6 +75,10 @@ func slotUse(s *topology.State, u router.Usage) (list []SlotUse) {
 // minBalancedRate is the number of requests per second and group below which the samples are too few to plan a rebalance.
 const minBalancedRate = 500
 
+// busySlot is the multiple of the average above which a slot's own rate is used. Smaller differences are mostly sampling error, and
+// would fragment the slot ranges.
+const busySlot = 5
+
 // measureRequests returns each slot's requests per minute, as the input of a rebalance by load.
 func (o *Ops) measureRequests(ctx context.Context, s *topology.State) (loads map[int]topology.GroupLoad, checks []migrate.Check, _ error) {
 	u := o.cfg.Usage(ctx)
@@ -88,14 +92,35 @@ func (o *Ops) measureRequests(ctx context.Context, s *topology.State) (loads map
 	}
 	for _, one := range slotUse(s, u) {
 		if load, owned := loads[one.Group]; owned {
-			load.Slots[one.Slot] = topology.SlotLoad{Keys: int64(60 * one.PerSecond)}
+			load.Keys += int64(60 * one.PerSecond)
+			if loads[one.Group] = load; one.PerSecond > busySlot*u.Keyed/topology.SlotCount {
+				load.Slots[one.Slot] = topology.SlotLoad{Keys: int64(60 * one.PerSecond)}
+			}
 		}
 		if one.PerSecond > u.Keyed/float64(len(s.Groups)) {
 			checks = append(checks, migrate.Check{From: one.Group, Name: "load", Result: migrate.ResultWarn,
 				Text: fmt.Sprintf("slot %d alone has %.0f%% of the requests, and a slot cannot be split; CODIS.TOP shows who sends them", one.Slot, 100*one.PerSecond/u.Keyed)})
 		}
 	}
+	for id, load := range loads {
+		spreadRest(s, id, load)
+	}
 	return loads, checks, nil
+}
+
+// spreadRest gives the slots of a group that have no load of their own equal parts of its remaining load.
+func spreadRest(s *topology.State, group int, load topology.GroupLoad) {
+	var rest []int
+	for slot := range s.Slots {
+		if own, busy := load.Slots[slot]; busy {
+			load.Keys -= own.Keys
+		} else if s.Slots[slot].Group == group {
+			rest = append(rest, slot)
+		}
+	}
+	for _, slot := range rest {
+		load.Slots[slot] = topology.SlotLoad{Keys: load.Keys / int64(len(rest))}
+	}
 }
 
 // relievesBusiest reports whether a plan lowers the highest load of any group by 5%. Less could be sampling error.
