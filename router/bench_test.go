@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"sync/atomic"
 	"testing"
+	"unsafe"
 
 	"codis/raftstore/topology"
 	"codis/router/internal/hotkeys"
@@ -188,6 +189,9 @@ func BenchmarkLoops(b *testing.B) {
 
 // TestFastPathAllocations checks that plain and split requests do not allocate.
 func TestFastPathAllocations(t *testing.T) {
+	if size := unsafe.Sizeof(request{}); size > 3*64 {
+		t.Errorf("a request has %d bytes, more than three cache lines", size)
+	}
 	for name, c := range benchCases(t) {
 		l, s := newSinkLoop(t)
 		round(l, s, c.requests, c.replies) // warm up the pools and rings

@@ -17,7 +17,7 @@ import (
 
 const (
 	// timedEvery is the server time that a session uses between two timed requests. Timing one costs the server about a microsecond.
-	timedEvery = int64(time.Millisecond)
+	timedEvery = int64(2 * time.Millisecond)
 	// minCost is a lower bound for the cost of a request, since TIME has microseconds.
 	minCost = 500
 	// costSamples is about the number of samples in the moving average.
@@ -151,14 +151,17 @@ func (t *timing) finish(limit int64) {
 }
 
 // parseTime returns the result of TIME in microseconds.
-func parseTime(reply []byte) (int64, bool) {
-	r, _, err := resp.ParseReply(reply)
-	if err != nil || len(r.Array) != 2 {
+func parseTime(reply []byte) (micros int64, ok bool) {
+	if !bytes.HasPrefix(reply, []byte("*2\r\n")) {
 		return 0, false
 	}
-	seconds, err := strconv.ParseInt(r.Array[0].Text(), 10, 64)
-	micros, err2 := strconv.ParseInt(r.Array[1].Text(), 10, 64)
-	return seconds*1e6 + micros, err == nil && err2 == nil
+	for line := range bytes.Lines(reply[len("*2\r\n"):]) {
+		if line[0] != '$' {
+			n, err := strconv.ParseInt(string(bytes.TrimSpace(line)), 10, 64)
+			micros, ok = micros*1e6+n, err == nil
+		}
+	}
+	return micros, ok
 }
 
 // checkShare pauses a session that has queued its share of work on a connection, until half of its requests have completed.

@@ -282,7 +282,7 @@ func (q *request) appendSlots(slots []uint16) []uint16 {
 		return append(slots, whole.slots...)
 	}
 	for k, slot := range whole.slots {
-		if int(whole.join.Order[k]) == q.part {
+		if whole.join.Order[k] == q.part {
 			slots = append(slots, slot)
 		}
 	}

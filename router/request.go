@@ -29,6 +29,7 @@ func (s requestState) String() string {
 }
 
 // request is a session's command, or one part of a split command. Each loop owns and reuses its requests.
+// It fills three cache lines, and a fourth would cost a pipelined GET several percent.
 type request struct {
 	// next links the requests of a session, oldest first, and the free list.
 	next *request
@@ -42,7 +43,11 @@ type request struct {
 	matches func(reply []byte) bool
 	// parent is the split request that this is a part of, or nil. part is its index there.
 	parent *request
-	part   int
+	part   uint16
+	// headLen is the number of bytes in head, or 0 for a request that the slow log omits.
+	headLen uint8
+	// expected is the size that the backend's window assumes for the reply, or 0 if it does not count the request.
+	expected int32
 	// join collects the replies of a split request's parts.
 	join *join
 	// reply holds the reply in a pool buffer until it can be sent.
@@ -80,19 +85,22 @@ type request struct {
 	also  uint32
 	// values is the number of stored values that the reply may contain.
 	values uint32
-	// expected is the size that the backend's window assumes for the reply, or 0 if it does not count the request.
-	expected int
 	// slots lists the slots in which the request counts as in flight.
 	slots []uint16
 	// waited is the time spent paused before dispatch, in nanoseconds.
 	waited int64
 	// traced is non-nil for a sampled request and its parts. See Config.Trace.
 	traced *traced
-	// slow is non-nil if the request belongs in the slow log, which shows head[:headLen].
-	slow    *slow
-	queues  uint64 // see slowlog.Entry.Queues
-	headLen uint8
-	head    *[slowlog.HeadSize]byte // a reused pointer, which is cheaper than clearing an array
+	// slow is non-nil if the request belongs in the slow log.
+	slow *slow
+	head *requestHead // a reused pointer, which is cheaper than clearing an array
+}
+
+// requestHead is what the slow log needs to know about a request.
+type requestHead struct {
+	bytes [slowlog.HeadSize]byte
+	// queues is slowlog.Entry.Queues. It is valid only for a transaction.
+	queues uint64
 }
 
 // whole returns the parent of a part, or else q.
@@ -121,7 +129,7 @@ const maxFreeRequests = 1 << 15
 func (l *loop) newRequest(s *session, family uint8) *request {
 	q := l.freeRequests
 	if q == nil {
-		q = &request{head: new([slowlog.HeadSize]byte)}
+		q = allocRequest()
 	} else {
 		l.freeRequests = q.next
 		l.numFree--
@@ -132,6 +140,17 @@ func (l *loop) newRequest(s *session, family uint8) *request {
 	q.family = family
 	q.start = l.now
 	return q
+}
+
+// allocRequest places a request next to its buffers, which saves cache misses.
+func allocRequest() *request {
+	block := new(struct {
+		q     request
+		slots [12]uint16
+		head  requestHead
+	})
+	block.q.slots, block.q.head = block.slots[:0], &block.head
+	return &block.q
 }
 
 func (l *loop) freeRequest(q *request) {

@@ -263,14 +263,14 @@ func (sp *splitter) newJoined(s *session, cmd *command.Command, parts int) *requ
 
 func (sp *splitter) newPart(parent *request, index int) *request {
 	q := sp.l.newRequest(nil, 0)
-	q.parent, q.part, q.waited, q.traced = parent, index, parent.waited, parent.traced
+	q.parent, q.part, q.waited, q.traced = parent, uint16(index), parent.waited, parent.traced
 	q.then = (*loop).completePart
 	return q
 }
 
 // completePart stores a part's reply, and completes the parent request after the last part.
 func (l *loop) completePart(q *request, reply []byte) {
-	whole, part := q.parent, q.part
+	whole, part := q.parent, int(q.part)
 	whole.lost = whole.lost || q.lost
 	l.freeRequest(q)
 	j := whole.join

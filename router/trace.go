@@ -103,7 +103,7 @@ func (s *server) noteSlow(q *request) {
 	took := l.now - q.start
 	whole.slow = &slow{replied: l.now, entry: slowlog.Entry{
 		At: time.Now().Add(-time.Duration(took + whole.waited)), Queued: time.Duration(whole.waited),
-		Server: time.Duration(took), Addr: s.Addr, Lost: q.lost, Queues: whole.queues,
+		Server: time.Duration(took), Addr: s.Addr, Lost: q.lost,
 	}}
 	if who := q.sender(); who != nil {
 		whole.slow.entry.Client, whole.slow.entry.Name, whole.slow.entry.User = who.addr, who.name, who.login.name()
@@ -132,7 +132,10 @@ func (r *Router) findBlockers(ctx context.Context, servers []string) {
 func (l *loop) logSlow(q *request) {
 	e := q.slow.entry
 	e.Reply = time.Duration(l.now - q.slow.replied)
-	e.Args = slowlog.ParseArgs(q.head[:q.headLen])
+	e.Args = slowlog.ParseArgs(q.head.bytes[:q.headLen])
+	if q.transaction {
+		e.Queues = q.head.queues
+	}
 	l.r.slowLog.Add(e, l.table.Limits.SlowLogLen)
 }
 

@@ -1,5 +1,7 @@
 package router
 
+import "math"
+
 const (
 	// A node lets a master buffer replies of up to 1/replyShare of its maxmemory.
 	replyShare = 16
@@ -57,11 +59,12 @@ func (b *backend) admit() bool {
 		if (w.bytes >= budget || w.values >= maxValues) && !q.timed {
 			break
 		}
-		q.expected = least
+		size := least
 		if s := q.sender(); s != nil && q.values > 0 {
-			q.expected = max(least, s.replySize)
+			size = max(least, s.replySize)
 		}
-		w.bytes, w.values, w.unwritten = w.bytes+q.expected, w.values+int(q.values), w.unwritten+1
+		q.expected = int32(min(size, math.MaxInt32))
+		w.bytes, w.values, w.unwritten = w.bytes+int(q.expected), w.values+int(q.values), w.unwritten+1
 	}
 	w.peak = max(w.peak, w.values)
 	return w.admitted == b.fifo.len()
@@ -72,7 +75,7 @@ func (b *backend) pop(size int) *request {
 	w, q := &b.window, b.fifo.pop()
 	w.admitted = max(w.admitted-1, 0)
 	if q.expected > 0 {
-		w.bytes, w.values = w.bytes-q.expected, w.values-int(q.values)
+		w.bytes, w.values = w.bytes-int(q.expected), w.values-int(q.values)
 		w.mean += (size - w.mean) >> 3
 		w.largest = max(size, w.largest-w.largest>>10)
 		if q.expected = 0; w.admitted < b.fifo.len() {

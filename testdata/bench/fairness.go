@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"codis/router/resp"
@@ -47,7 +46,8 @@ func besideSlowPipeline(ctx context.Context, addr string) (waits []time.Duration
 		}
 		defer clients[i].Close()
 	}
-	if _, err := clients[0].Do(ctx, "SET", "{f}bits", strings.Repeat("x", 512<<10)); err != nil {
+	// A large SET would grow the server's query buffer, and with it the number of commands that it runs at a time.
+	if _, err := clients[0].Do(ctx, "SETRANGE", "{f}bits", "500000", "x"); err != nil {
 		return nil, 0, err
 	}
 	done := make(chan error, 1)
