@@ -133,6 +133,11 @@ func (o *Ops) scaleInput(ctx context.Context, s *topology.State, t topology.Task
 	if in.Load, _, err = o.measure(ctx, s, topology.ByMemory); err != nil {
 		o.log.Warn("cannot measure the data for a scale", "error", err)
 	}
+	for id, c := range o.surveys.contents() { // the sample may have missed the key that fills a group
+		if slots := in.Load[id].Slots; slots != nil && health[s.Groups[id].Master].Keys > o.cfg.CountLimit && c.SlotBytes > slots[c.Slot].Bytes {
+			slots[c.Slot] = topology.SlotLoad{Bytes: c.SlotBytes}
+		}
+	}
 	var counts []int
 	var limits []int64
 	for id, slots := range warning.SlotsPerGroup(s) {

@@ -35,7 +35,32 @@ func (r *rebalance) setLoads(s *State, in RebalanceInput) error {
 			r.load[i] = max(0, pick(load.Keys, load.Bytes)-known) / float64(len(others))
 		}
 	}
+	if in.By == ByMemory {
+		r.keepHeavySlots()
+	}
 	return nil
+}
+
+// minHeavySlot is the size in bytes below which no slot is treated specially.
+const minHeavySlot = 1 << 20
+
+// keepHeavySlots fixes a group's largest slot if it has a quarter of the group's data. Migrating the others balances as well, whereas
+// a huge key needs extra memory on its target. A group of a lower weight may have to give that slot away.
+func (r *rebalance) keepHeavySlots() {
+	for g, weight := range r.weights {
+		heaviest, largest, total := 0, 0.0, 0.0
+		for i, owner := range r.owner {
+			if owner != g {
+				continue
+			}
+			if total += r.load[i]; r.load[i] > largest {
+				heaviest, largest = i, r.load[i]
+			}
+		}
+		if weight == slices.Max(r.weights) && largest >= max(total/4, minHeavySlot) {
+			r.fixed[heaviest] = true
+		}
+	}
 }
 
 // balance tracks each group's deviation from its share.

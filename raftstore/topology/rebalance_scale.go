@@ -94,6 +94,3 @@ func planBySize(s *State, drained map[int]int, sizes *[SlotCount]int64) ([]SlotM
 	}
 	return PlanRebalance(s, in)
 }
-
-// minHeavySlot is the size in bytes below which a slot never gets a group to itself.
-const minHeavySlot = 1 << 20

@@ -12,6 +12,8 @@ import (
 const (
 	// nearlyFull is the fraction of maxmemory that triggers a notice.
 	nearlyFull = 0.9
+	// relieved is the fraction of maxmemory below which a migration must bring the groups to be offered.
+	relieved = 0.85
 	// notable is the fraction of a server's memory from which a consumer is named.
 	notable = 0.2
 	// An eviction is massive from minEvicted keys, if they are at least massShare of the server's keys.
@@ -89,7 +91,6 @@ func (c *collector) consumers(g topology.Group) (evidence []string, r Remedy) {
 	}
 	note(h.ClientBuffers, "client buffers", "close the connections with a large tot-mem in CLIENT LIST on that server")
 	note(h.Scripts, "cached scripts", "run SCRIPT FLUSH")
-	note(h.BacklogMemory, "the replication backlog", "lower repl-backlog-size")
 	key, prefix := in.Key, in.Prefix
 	if len(key.Key) <= maxNamed {
 		note(key.Bytes, fmt.Sprintf("the %s %q in database %d", key.Type, key.Key, key.DB), "shrink or UNLINK that key")
@@ -103,6 +104,7 @@ func (c *collector) consumers(g topology.Group) (evidence []string, r Remedy) {
 	if in.SlotBytes > 2*key.Bytes {
 		note(in.SlotBytes, fmt.Sprintf("slot %d, which no migration can split", in.Slot), "")
 	}
+	note(h.BacklogMemory, "the replication backlog", "lower repl-backlog-size")
 	raise := "raise its limit"
 	if !c.managed(g.Master) { // a node would revert a direct CONFIG SET
 		raise += " with CONFIG SET maxmemory on the group's servers"
@@ -114,22 +116,25 @@ func (c *collector) consumers(g topology.Group) (evidence []string, r Remedy) {
 // withSpreading adds the migration that would relieve a group, if there is one.
 func (c *collector) withSpreading(r Remedy, g topology.Group) Remedy {
 	h, in := c.Servers[g.Master], c.Contents[g.ID]
-	limit, transient := float64(h.MaxMemory), float64(h.ClientBuffers+h.Scripts)
-	if in.SlotBytes == 0 || transient >= notable*limit || float64(in.SlotBytes+h.BacklogMemory)+transient > hasRoom*limit {
+	roomIn := func(limit int64) float64 { return relieved*float64(limit) - float64(h.BacklogMemory) } // a migration fills its targets' backlogs
+	room, transient := roomIn(h.MaxMemory), float64(h.ClientBuffers+h.Scripts)
+	if in.SlotBytes == 0 || transient >= notable*float64(h.MaxMemory) || float64(in.SlotBytes)+transient > room {
 		return r
 	}
 	total, groups := 0.0, float64(len(c.State.Groups))
 	for _, other := range c.State.Groups { // a rebalance gives all groups the same amount, so the lowest limit counts
 		master := c.Servers[other.Master]
-		if total += float64(master.Counted); master.MaxMemory > 0 {
-			limit = min(limit, float64(master.MaxMemory))
+		if total += float64(master.Counted - master.BacklogMemory); master.MaxMemory > 0 {
+			room = min(room, roomIn(master.MaxMemory))
 		}
 	}
 	switch {
-	case groups > 1 && total/groups < hasRoom*limit:
+	case room < notable*float64(h.MaxMemory):
+		return r
+	case groups > 1 && total/groups < room:
 		return r.Or("if the other groups have room", Cmd("CODIS.REBALANCE", "BY", "memory"))
 	case c.managed(g.Master):
-		return r.Or("if the nodes have room for more servers", Cmd("CODIS.SCALE", "GROUPS", int(max(groups, total/(hasRoom*limit)))+1))
+		return r.Or("if the nodes have room for more servers", Cmd("CODIS.SCALE", "GROUPS", int(max(groups, total/room))+1))
 	}
 	r.Advice += ", or add a group and rebalance by memory"
 	return r

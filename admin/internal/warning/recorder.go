@@ -90,6 +90,11 @@ func (r *Recorder) Observe(now time.Time, warnings []Warning, open []topology.Op
 			notes = append(notes, topology.ProblemNote{Problem: topology.OpenProblem{Name: name, Since: e.first.UnixMilli()},
 				Text: fmt.Sprintf("began at %s: %s: %s", timeOfDay(e.first), in.Code, in.summary())})
 		}
+		for _, effect := range in.Effects {
+			if e := r.episodes[effect.recordedName()]; e != nil && slices.Contains(names, name) {
+				e.seen = -degradedAfter // an effect may outlast its cause for a while
+			}
+		}
 	}
 	return notes
 }

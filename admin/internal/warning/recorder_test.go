@@ -1,6 +1,7 @@
 package warning
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"testing"
@@ -60,11 +61,23 @@ func TestFullDiskIsOneProblem(t *testing.T) {
 		{Code: "disk-failing", Subject: Server("a:1")}, {Code: "disk-failing", Subject: Server("a:2")},
 		{Code: "server-failed", Subject: Server("a:2")}, {Code: "server-down", Subject: Server("a:2")}, {Code: "clock-skew", Subject: Node("a")},
 	} {
+		p.Level = cmp.Or(p.Level, LevelDegraded)
 		list = append(list, p.Warning())
 	}
 	Link(s, list)
 	got := ByCause(list)
 	if first := got[0]; len(got) != 3 || first.Code != "disk-failing" || first.Level != LevelCritical || len(first.Effects) != 6 || fmt.Sprint(first.Remedy.Commands) != "[[PROMOTE]]" {
 		t.Errorf("got %+v", got)
+	}
+	var r Recorder
+	open := []topology.OpenProblem{{Name: got[0].recordedName()}}
+	for second := int64(0); second < 20; second += 2 {
+		if second == 12 { // only the error rate remains
+			list = list[:1]
+			Link(s, list)
+		}
+		if notes := r.Observe(time.Unix(second, 0), list, open); notes != nil {
+			t.Errorf("an effect is recorded: %v", notes)
+		}
 	}
 }

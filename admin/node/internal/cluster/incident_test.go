@@ -23,7 +23,7 @@ func TestIncidentsLeaveATrace(t *testing.T) {
 		return c.Nodes[0].Prober().Snapshot()[cache.Addr].Keys >= 0 && c.Nodes[1].Prober().Snapshot()[cache.Addr].Keys >= 0
 	})
 	cache.Do(t, "CONFIG", "SET", "maxmemory", "1")
-	resptest.WaitFor(t, "the eviction", func() bool { return cache.Do(t, "DBSIZE").Int < 10 })
+	resptest.WaitFor(t, "the eviction", func() bool { return nodetest.ClientKeys(t, cache) < 10 })
 	cache.Do(t, "CONFIG", "SET", "maxmemory", "100mb")
 	nodetest.AwaitWarning(t, addr, "mass-eviction", "group 2 has evicted")
 	nodetest.AwaitWarning(t, addr, "memory-full", `the string "`+key+`"`, "UNLINK")
