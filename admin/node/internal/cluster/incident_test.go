@@ -17,10 +17,11 @@ func TestIncidentsLeaveATrace(t *testing.T) {
 	c := nodetest.NewCluster(t, 2, []string{full.Addr}, []string{cache.Addr})
 	addr, key := c.Addr(1), nodetest.KeyOf(t, c, 1)
 	nodetest.FillKeys(t, addr, 500)
+	nodetest.Do(t, addr, "CODIS.CONFIG", "SET", "lease", "3s")
 	nodetest.Do(t, addr, "SETRANGE", key, "8000000", "x")
 	full.Do(t, "CONFIG", "SET", "maxmemory", "7mb")
 	resptest.WaitFor(t, "a probe from before the eviction", func() bool {
-		return c.Nodes[0].Prober().Snapshot()[cache.Addr].Keys >= 0 && c.Nodes[1].Prober().Snapshot()[cache.Addr].Keys >= 0
+		return !c.Nodes[0].Prober().Snapshot()[cache.Addr].Told.IsZero() && !c.Nodes[1].Prober().Snapshot()[cache.Addr].Told.IsZero()
 	})
 	cache.Do(t, "CONFIG", "SET", "maxmemory", "1")
 	resptest.WaitFor(t, "the eviction", func() bool { return nodetest.ClientKeys(t, cache) < 10 })
@@ -29,7 +30,7 @@ func TestIncidentsLeaveATrace(t *testing.T) {
 	nodetest.AwaitWarning(t, addr, "memory-full", `the string "`+key+`"`, "UNLINK")
 	nodetest.WaitText(t, addr, "CODIS.HISTORY", "memory-full: group 1 rejects writes", "mass-eviction: group 2")
 
-	nodetest.Do(t, addr, "UNLINK", key)
+	nodetest.Retry(t, addr, "UNLINK", key)
 	stopped := time.Now()
 	c.Stop(0)
 	nodetest.WaitText(t, addr, "CODIS.INFO LOCAL", "no-lease")
