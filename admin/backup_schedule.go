@@ -96,6 +96,9 @@ func (o *Ops) checkDestination(ctx context.Context, settings []topology.SettingS
 	if !changed || s.Format < topology.ScheduleFormat {
 		return nil, nil
 	}
+	if len(d.To) > topology.MaxBackupDestination {
+		return nil, operation.BadArg("backup-to must have at most %d bytes", topology.MaxBackupDestination)
+	}
 	location := d.To
 	if !bucket.IsURL(location) {
 		if location = "s3://bucket"; d.To != "" && !filepath.IsAbs(d.To) {

@@ -412,4 +412,13 @@ groups:
           summary: "The last backup of cluster {{ $labels.job }} is {{ $value | humanizeDuration }} old"
           description: No backup has succeeded within the setting backup-max-age.
           docs: codis docs backup
-          runbook: Read journalctl -u codis-backup on the host that codis info names, or the log of the CronJob.
+          runbook: Run codis backups. With a timer or CronJob, read journalctl -u codis-backup on the host that it names, or the CronJob's log.
+      - alert: CodisBackupFailing
+        expr: max by (job) (codis_backup_consecutive_failures) > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "The scheduled backups of cluster {{ $labels.job }} are failing"
+          description: No retry has succeeded for two hours. The cluster may have no backup at all.
+          docs: codis docs backup
+          runbook: Run codis backups, and remove the cause that it names.

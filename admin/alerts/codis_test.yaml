@@ -435,6 +435,16 @@ tests:
         expr: ALERTS{alertname="CodisBackupOverdue", alertstate="firing"}
         exp_samples:
           - {labels: 'ALERTS{alertname="CodisBackupOverdue",alertstate="firing",job="c",severity="warning"}', value: 1}
+  - name: CodisBackupFailing
+    interval: 1m
+    input_series:
+      - {series: 'codis_backup_consecutive_failures{job="c",instance="n1"}', values: '3x125'}
+      - {series: 'codis_backup_consecutive_failures{job="recovered",instance="n1"}', values: '3x60 0x65'}
+    promql_expr_test:
+      - eval_time: 122m
+        expr: ALERTS{alertname="CodisBackupFailing", alertstate="firing"}
+        exp_samples:
+          - {labels: 'ALERTS{alertname="CodisBackupFailing",alertstate="firing",job="c",severity="warning"}', value: 1}
   - name: CodisStandbyLag
     interval: 15s
     input_series:

@@ -167,8 +167,11 @@ func (n *Node) registerBackupMetrics(context.Context, *config.Ports) error {
 			Name: "codis_backup_last_success_timestamp_seconds", Help: "Completion time of the last verified backup, in Unix seconds; 0 if there is none.",
 		}, func() float64 { return float64(n.store.State().LastBackup().At / 1000) }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "codis_backup_max_age_seconds", Help: "Value of the setting backup-max-age.",
-		}, func() float64 { return n.store.State().Settings.Duration("backup-max-age").Seconds() }),
+			Name: "codis_backup_max_age_seconds", Help: "Effective value of the setting backup-max-age.",
+		}, func() float64 { return n.store.State().BackupMaxAge().Seconds() }),
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "codis_backup_consecutive_failures", Help: "Scheduled backups that have failed since the last successful one.",
+		}, func() float64 { return float64(n.store.State().BackupFailures()) }),
 	)
 	return nil
 }

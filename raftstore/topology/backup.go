@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -11,6 +12,9 @@ const ScheduleFormat Format = 9
 
 // maxBackups bounds Backups.List, and the setting backup-keep.
 const maxBackups = 500
+
+// MaxBackupDestination is the maximum length of backup-to. With a host name and a backup's name, it must fit into a Backup.Location.
+const MaxBackupDestination = maxTextLength - 96
 
 // Backup describes a verified backup.
 type Backup struct {
@@ -70,11 +74,30 @@ func (s *State) LastBackup() Backup {
 	return s.Backup
 }
 
-// IsIn reports whether the backup belongs to the series at a destination, which is a directory or a URL.
+// IsIn reports whether the backup belongs to the series at a destination, which is a directory or a URL in any spelling.
 func (b Backup) IsIn(destination string) bool {
-	parent := b.Location[:max(0, strings.LastIndexByte(b.Location, '/'))]
-	destination = strings.TrimRight(destination, "/")
-	return parent == destination || strings.HasSuffix(parent, ":"+destination)
+	if _, folder, isURL := strings.Cut(destination, "://"); isURL && !path.IsAbs(destination) {
+		return path.Dir(b.Location) == path.Clean("s3://"+folder)
+	}
+	_, dir, _ := strings.Cut(b.Location, ":")
+	return !strings.HasPrefix(dir, "//") && path.Dir(dir) == path.Clean(destination)
+}
+
+// BackupMaxAge returns the age at which the last backup is overdue, or 0. The default leaves a longer schedule the margin of a daily one.
+func (s *State) BackupMaxAge() time.Duration {
+	limit := s.Settings.Duration("backup-max-age")
+	if _, chosen := s.Settings["backup-max-age"]; chosen || s.Settings.Text("backup-to") == "" {
+		return limit
+	}
+	return limit + max(0, s.Settings.Duration("backup-every")-24*time.Hour)
+}
+
+// BackupFailures returns the number of consecutive scheduled backups to the current destination that have failed.
+func (s *State) BackupFailures() int {
+	if a := s.Backups.Attempt; a.To == s.Settings.Text("backup-to") {
+		return a.Failures
+	}
+	return 0
 }
 
 // NextBackup returns when the next scheduled backup is due, in Unix milliseconds, or 0 if there is no schedule. The time may have passed.
@@ -82,6 +105,10 @@ func (s *State) NextBackup() int64 {
 	to, every := s.Settings.Text("backup-to"), s.Settings.Duration("backup-every")
 	if to == "" {
 		return 0
+	}
+	if failures := s.BackupFailures(); failures > 0 { // each node gets a prompt turn
+		rounds := failures / max(1, len(s.Nodes))
+		return s.Backups.Attempt.At + min(time.Second<<min(2*rounds, 11), 30*time.Minute, every).Milliseconds()
 	}
 	next := int64(1)
 	for _, b := range s.Backups.List {
@@ -92,10 +119,6 @@ func (s *State) NextBackup() int64 {
 		default: // a timer may be taking them, and is rarely punctual
 			next = b.At + (every + every/16).Milliseconds()
 		}
-	}
-	if a := s.Backups.Attempt; a.To == to && a.Failures > 0 { // each node gets a prompt turn
-		rounds := a.Failures / max(1, len(s.Nodes))
-		next = max(next, a.At+min(time.Second<<min(2*rounds, 11), 30*time.Minute, every).Milliseconds())
 	}
 	return next
 }

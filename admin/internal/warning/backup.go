@@ -11,7 +11,7 @@ import (
 // backup warns about backups that are missing, overdue or failing, or that a disaster would destroy with the cluster.
 func (c *collector) backup() {
 	s := c.State
-	last, limit, to := s.LastBackup(), s.Settings.Duration("backup-max-age"), s.Settings.Text("backup-to")
+	last, limit, to := s.LastBackup(), s.BackupMaxAge(), s.Settings.Text("backup-to")
 	holdsKeys := false
 	for _, g := range s.Groups {
 		holdsKeys = holdsKeys || c.Servers[g.Master].Keys > 0
@@ -23,8 +23,9 @@ func (c *collector) backup() {
 	if s.Format < topology.ScheduleFormat {
 		schedule = "run codis backup DIR, and schedule it"
 	}
-	if a := s.Backups.Attempt; a.To == to && a.Failures > 0 {
-		notice("backup-failing", fmt.Sprintf("the last %d scheduled backups have failed: %s", a.Failures, a.Error), Advise("remove the cause; the nodes keep trying in turn"))
+	if failures := s.BackupFailures(); failures > 0 {
+		notice("backup-failing", fmt.Sprintf("the scheduled backup has failed (attempt %d): %s", failures, s.Backups.Attempt.Error),
+			Advise("remove the cause; the nodes keep trying in turn"))
 		return
 	}
 	isLocal := func(b topology.StoredBackup) bool { return b.Node != "" }
