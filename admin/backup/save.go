@@ -61,19 +61,14 @@ func (s *saver) close() {
 
 // fromServers writes the data files from snapshots of the running servers.
 func (s *saver) fromServers(ctx context.Context) error {
-	if err := s.step("waiting for the servers to finish running saves and start their snapshots", func(*meter) error {
-		err := s.begin(ctx)
-		for try := 1; errors.Is(err, errAgain) && try < maxAttempts+len(s.excluded); try++ {
-			s.close()
-			err = s.begin(ctx)
+	err := s.receive(ctx)
+	for try := 1; errors.Is(err, errAgain) && try < maxAttempts+len(s.excluded); try++ {
+		s.close()
+		if err = s.discard(); err == nil {
+			err = s.receive(ctx)
 		}
-		return err
-	}); err != nil {
-		return err
 	}
-	if err := s.step("receiving snapshots", func(m *meter) error {
-		return eachUntilError(ctx, s.snapshots, func(ctx context.Context, snap *snapshot) error { return snap.write(ctx, s.Config, m) })
-	}); err != nil {
+	if err != nil {
 		return err
 	}
 	for _, snap := range s.snapshots {
@@ -85,6 +80,21 @@ func (s *saver) fromServers(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// receive makes one attempt to start and store all snapshots.
+func (s *saver) receive(ctx context.Context) error {
+	defer func() {
+		for _, snap := range s.snapshots {
+			maps.Copy(s.excluded, snap.excluded)
+		}
+	}()
+	if err := s.step("waiting for the servers to finish running saves and start their snapshots", func(*meter) error { return s.begin(ctx) }); err != nil {
+		return err
+	}
+	return s.step("receiving snapshots", func(m *meter) error {
+		return eachUntilError(ctx, s.snapshots, func(ctx context.Context, snap *snapshot) error { return snap.write(ctx, s.Config, m) })
+	})
 }
 
 func (s *saver) run(ctx context.Context) error {
@@ -148,9 +158,6 @@ func (s *saver) begin(ctx context.Context) error {
 		err = beginAll(ctx, s.snapshots)
 	} else if denied != nil {
 		err = fmt.Errorf("%w; the password of managed servers is unavailable: %v", err, denied)
-	}
-	for _, snap := range s.snapshots {
-		maps.Copy(s.excluded, snap.excluded)
 	}
 	if err != nil {
 		return err

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -56,6 +57,21 @@ func TestSaveSkipsDivergedReplica(t *testing.T) {
 	diverge(t, master, bad, "new")
 	bad.Do(t, "CONFIG", "RESETSTAT") // now only the key count reveals the divergence
 	wantSource(master, master, bad)
+}
+
+func TestSaveSkipsReplicaThatCannotSave(t *testing.T) {
+	t.Parallel()
+	master := resptest.StartRedis(t)
+	fill(t, master, 1)
+	dir := t.TempDir()
+	replica, dump := master.StartReplica(t, "--dir", dir, "--dbfilename", "dump.rdb"), filepath.Join(dir, "dump.rdb")
+	must(t, os.RemoveAll(dump))
+	must(t, os.Mkdir(dump, 0o700))                                      // its child fails, as on a full disk
+	refusing := master.StartReplica(t, "--rename-command", "PSYNC", "") // as if it could not fork
+	_, notes := mustSave(t, servers{master, refusing, replica}, servers{resptest.StartRedis(t)})
+	if !strings.Contains(notes, "from "+master.Addr) || !strings.Contains(notes, "snapshot of server "+replica.Addr) {
+		t.Errorf("want a warning and a snapshot from the master, got: %s", notes)
+	}
 }
 
 func TestSaveReplacesOnlyAKilledBackup(t *testing.T) {

@@ -197,7 +197,9 @@ func (s *snapshot) begin(ctx context.Context) error {
 		return err
 	}
 	offset, err := s.stream.Fork(ctx)
-	if err != nil {
+	if errors.Is(err, stream.ErrRefused) {
+		return s.cannotSave(err)
+	} else if err != nil {
 		return s.explain(err)
 	}
 	if offset < master.Offset {
@@ -232,11 +234,24 @@ func (s *snapshot) explain(err error) error {
 	return fmt.Errorf("save the snapshot of server %s: %w", s.source.Addr(), err)
 }
 
+// cannotSave returns the error for a source that has failed to fork or to save, as on a full disk. It excludes a replica, so that one
+// machine cannot prevent all backups.
+func (s *snapshot) cannotSave(err error) error {
+	if err = s.explain(err); s.source == s.master {
+		return err
+	}
+	s.excluded[s.source.Addr()] = err
+	return fmt.Errorf("%w: %w", errAgain, err)
+}
+
 // write stores the snapshot and records its size and checksum.
 func (s *snapshot) write(ctx context.Context, c Config, m *meter) (err error) {
 	defer context.AfterFunc(ctx, func() { s.stream.Close() })()
 	if s.file.Bytes, err = s.stream.Size(); err != nil {
-		return s.explain(err)
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		return s.cannotSave(err)
 	}
 	sum := sha256.New()
 	if err := c.writeFile(rdbName(s.group.ID), io.TeeReader(m.reader(ctx, s.stream, s.file.Bytes), sum)); err != nil {
