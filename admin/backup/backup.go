@@ -36,7 +36,7 @@ type Config struct {
 	Dir string
 	// Endpoint is the URL of the object store, and Staging the directory for its temporary files. Both have defaults.
 	Endpoint, Staging string
-	// Scheduled is set if no other backup of the cluster is being written to Dir. Backups that began before Expired are then deleted,
+	// Scheduled is set if no other scheduled backup of the cluster is being written to Dir. Backups that began before Expired are then deleted,
 	// even if that leaves fewer than Keep, because other machines have the newer ones.
 	Scheduled bool
 	Expired   time.Time

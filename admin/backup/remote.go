@@ -23,11 +23,16 @@ import (
 // cleanupLimit is how long a failed upload may take to delete its objects. Otherwise the next backup does.
 const cleanupLimit = 5 * time.Second
 
+// uploadLimit is the age at which any incomplete upload counts as interrupted.
+const uploadLimit = 24 * time.Hour
+
 // remoteLock is the content of lockFile in a bucket. It has the same name for the cluster as tableFile.
 type remoteLock struct {
 	ClusterID string `json:"cluster_id"`
 	// Files lists the objects to delete, since unfinished uploads are not listed.
 	Files []string `json:"files"`
+	// Manual is set for the upload of a command, which the leader does not coordinate.
+	Manual bool `json:"manual,omitempty"`
 }
 
 // remoteBackup is one member of a series in a bucket.
@@ -77,8 +82,8 @@ func (b remoteBackup) owner(ctx context.Context) (lock remoteLock) {
 	return lock
 }
 
-func (b remoteBackup) lock(ctx context.Context, cluster string) error {
-	text, _ := json.Marshal(remoteLock{cluster, b.names}) // strings always encode
+func (b remoteBackup) lock(ctx context.Context, lock remoteLock) error {
+	text, _ := json.Marshal(lock) // strings always encode
 	return b.Write(ctx, lockFile, text)
 }
 
@@ -90,7 +95,7 @@ func (b remoteBackup) remove(ctx context.Context, cluster string) error {
 		}
 	}
 	if b.complete() {
-		if err := b.lock(ctx, cluster); err != nil {
+		if err := b.lock(ctx, remoteLock{ClusterID: cluster, Files: b.names}); err != nil {
 			return err
 		}
 	}
@@ -123,6 +128,7 @@ func (c Config) takeRemote(ctx context.Context) (t Taken, err error) {
 	}
 	b.names, t.Bytes = c.files()
 	cluster := c.clusterID()
+	c.removeInterrupted(ctx, folder, cluster) // first, because the store may need their space
 	if err := c.step("uploading and verifying", func(*meter) error { return c.upload(ctx, b, cluster) }); err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupLimit)
 		defer cancel()
@@ -132,16 +138,8 @@ func (c Config) takeRemote(ctx context.Context) (t Taken, err error) {
 	t.Location, t.Notes = b.String(), append(t.Notes, "saved to "+b.String())
 	kept := 1
 	for _, old := range older {
-		lock := old.owner(ctx)
-		if lock.ClusterID != cluster {
-			continue
-		}
-		// The upload of another command may still be running.
 		switch {
-		case !old.complete() && (c.Scheduled || time.Since(Began(old.String())) > 24*time.Hour):
-			old.names = append(old.names, lock.Files...)
-			_ = old.remove(ctx, cluster) // the next backup tries again
-		case !old.complete():
+		case !old.complete() || old.owner(ctx).ClusterID != cluster:
 		case c.Keep == 0 || kept < c.Keep:
 			kept++
 		default:
@@ -151,12 +149,29 @@ func (c Config) takeRemote(ctx context.Context) (t Taken, err error) {
 	return t, nil
 }
 
+// removeInterrupted deletes the cluster's incomplete uploads, except those that may still be running. After an error, the next backup
+// tries again.
+func (c Config) removeInterrupted(ctx context.Context, folder bucket.Folder, cluster string) {
+	series, _ := remoteSeries(ctx, folder)
+	for _, b := range slices.DeleteFunc(series, remoteBackup.complete) {
+		if lock := b.owner(ctx); lock.ClusterID == cluster && (c.Scheduled && !lock.Manual || time.Since(Began(b.String())) > uploadLimit) {
+			b.names = append(b.names, lock.Files...)
+			_ = b.remove(ctx, cluster)
+		}
+	}
+}
+
 // upload stores the backup in c.Dir, and reads each file back.
 func (c Config) upload(ctx context.Context, b remoteBackup, cluster string) error {
-	if err := b.lock(ctx, cluster); err != nil {
+	if err := b.lock(ctx, remoteLock{ClusterID: cluster, Files: b.names, Manual: !c.Scheduled}); err != nil {
 		return err
 	}
 	for _, name := range append(slices.DeleteFunc(slices.Clone(b.names), func(name string) bool { return name == tableFile }), tableFile) {
+		if name == tableFile {
+			if err := b.checkUploaded(ctx); err != nil {
+				return err
+			}
+		}
 		file, err := os.Open(c.path(name))
 		if err != nil {
 			return err
@@ -177,6 +192,18 @@ func (c Config) upload(ctx context.Context, b remoteBackup, cluster string) erro
 		}
 	}
 	return b.Delete(ctx, lockFile)
+}
+
+// checkUploaded returns an error if a file other than tableFile is missing. A node that is cut off from the leader keeps uploading,
+// while its successor deletes that upload.
+func (b remoteBackup) checkUploaded(ctx context.Context) error {
+	stored, err := b.List(ctx)
+	for _, name := range b.names {
+		if err == nil && name != tableFile && !slices.Contains(stored, name) {
+			return fmt.Errorf("%s/%s was deleted during the upload", b, name)
+		}
+	}
+	return err
 }
 
 // fetch downloads the backup at the URL c.Dir, or the newest complete one of the series there, and points c.Dir at the copy. It does
@@ -204,8 +231,10 @@ func (c *Config) fetch(ctx context.Context) (remove func(), err error) {
 			if err == nil {
 				err = errors.Join(b.Copy(ctx, file, name), file.Close())
 			}
-			if err != nil {
+			if errors.As(err, new(*os.PathError)) {
 				return fmt.Errorf("%w; TMPDIR needs room for the backup", err)
+			} else if err != nil {
+				return err
 			}
 		}
 		return nil

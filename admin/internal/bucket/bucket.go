@@ -55,8 +55,12 @@ func Open(location, endpoint string) (Folder, error) {
 	if !strings.EqualFold(os.Getenv("AWS_EC2_METADATA_DISABLED"), "true") || os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE") != "" {
 		providers = append(providers, &credentials.IAM{Client: &http.Client{Timeout: roleTimeout}})
 	}
+	transport, err := newTransport(at.Scheme)
+	if err != nil {
+		return Folder{}, err
+	}
 	client, err := minio.New(at.Host, &minio.Options{Creds: credentials.NewChainCredentials(providers), Secure: at.Scheme == "https",
-		Region: cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")), MaxRetries: retries})
+		Region: cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")), MaxRetries: retries, Transport: transport})
 	return Folder{client, bucket, strings.Trim(prefix, "/")}, err
 }
 
@@ -75,6 +79,9 @@ func (f Folder) key(name string) string { return strings.TrimPrefix(f.prefix+"/"
 func (f Folder) explain(verb, name string, err error) error {
 	if err == nil {
 		return nil
+	}
+	if request, ok := errors.AsType[*url.Error](err); ok { // its long URL would push the cause out of the cluster's record
+		err = fmt.Errorf("%s: %w", f.client.EndpointURL(), request.Err)
 	}
 	switch minio.ToErrorResponse(err).Code {
 	case "NoSuchKey":

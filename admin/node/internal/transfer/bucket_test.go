@@ -5,6 +5,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -110,10 +113,11 @@ func TestBackupsInABucket(t *testing.T) {
 	const foreign, interrupted = "codis/codis-20200101T000000.000Z/", "codis/codis-20990101T000000.000Z/"
 	store.put(foreign+"cluster.json", `{"cluster_id":"other"}`)
 
-	c.Refuses("config set backup-to s3://vault/codis", "connection refused")
+	c.Refuses("config set backup-to s3://vault/codis", "http://127.0.0.1:1: dial", "connection refused")
 	c.Refuses("config set backup-to s3://missing backup-endpoint http://"+store.addr, "bucket does not exist")
 	c.Refuses("config set backup-to s3://"+accessKey+":"+secretKey+"@vault", "without credentials")
 	c.Refuses("config set backup-to backups", "absolute path")
+	c.Refuses("config set backup-to s3://vault/"+strings.Repeat("x", 200), "at most 160 bytes")
 	c.Run("config set backup-to s3://vault/codis backup-keep 2 backup-endpoint http://" + store.addr)
 	first := awaitBackups(t, c.Addr, "the first backup", func(all admin.Backups) bool { return len(all.Backups) == 1 }).Backups[0]
 	if !slices.ContainsFunc(store.objects("codis/codis-"), func(o minio.ObjectInfo) bool { return strings.Contains(o.ETag, "-") }) {
@@ -132,6 +136,8 @@ func TestBackupsInABucket(t *testing.T) {
 	nodetest.Must(t, json.Unmarshal(nodetest.Do(t, c.Addr, "CODIS.JSON", "CODIS.INFO").Str, &info))
 	store.put(interrupted+"incomplete.lock", fmt.Sprintf(`{"cluster_id":%q,"files":["group-1.rdb","group-2.rdb"]}`, info.ClusterID))
 	store.put(interrupted+"group-1.rdb", "REDIS")
+	const running = "codis/codis-20980101T000000.000Z/"
+	store.put(running+"incomplete.lock", fmt.Sprintf(`{"cluster_id":%q,"manual":true}`, info.ClusterID))
 	core := minio.Core{Client: store.Client}
 	_, err := core.NewMultipartUpload(t.Context(), "vault", interrupted+"group-2.rdb", minio.PutObjectOptions{})
 	nodetest.Must(t, err)
@@ -148,6 +154,9 @@ func TestBackupsInABucket(t *testing.T) {
 	if left := store.objects(interrupted); err != nil || len(left)+len(uploads.Uploads) > 0 {
 		t.Errorf("an interrupted upload has left %v and %v (%v)", left, uploads.Uploads, err)
 	}
+	if len(store.objects(running)) == 0 {
+		t.Error("a scheduled backup has deleted the running upload of a command")
+	}
 
 	nodetest.MakeLeader(t, c.Addr, c.Cluster.Nodes[2].ID)
 	nodetest.Do(t, c.Addr, "SET", "last", "write")
@@ -163,6 +172,19 @@ func TestBackupsInABucket(t *testing.T) {
 	if strings.Contains(public, secretKey) {
 		t.Error("the secret key is visible")
 	}
+
+	// Another upload's cleanup deletes a file that has already been verified.
+	target := httputil.NewSingleHostReverseProxy(store.EndpointURL())
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if dir, ok := strings.CutSuffix(r.URL.Path, "manifest.json"); ok {
+			_ = store.RemoveObject(r.Context(), "vault", strings.TrimPrefix(dir, "/vault/")+"group-1.rdb", minio.RemoveObjectOptions{}) // or else the backup succeeds
+		}
+		target.ServeHTTP(w, r)
+	}))
+	defer proxy.Close()
+	c.Run("config set backup-to s3://vault/damaged backup-endpoint " + proxy.URL)
+	nodetest.AwaitWarning(t, c.Addr, "backup-failing", "group-1.rdb was deleted during the upload")
+	c.Run("config reset backup-to")
 
 	// The new machines know only the bucket.
 	fresh := nodetest.NewSite(t, 3)

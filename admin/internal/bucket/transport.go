@@ -1,0 +1,43 @@
+package bucket
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+)
+
+// stallLimit is how long a connection may transfer nothing. minio-go limits only the wait for a response's header.
+const stallLimit = 90 * time.Second
+
+// newTransport returns minio-go's transport for a URL scheme, with stallLimit.
+func newTransport(scheme string) (*http.Transport, error) {
+	t, err := minio.DefaultTransport(scheme == "https")
+	if err != nil {
+		return nil, err
+	}
+	dial := t.DialContext
+	t.DialContext = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := dial(ctx, network, addr)
+		if err != nil {
+			return nil, err
+		}
+		return deadlineConn{conn}, nil
+	}
+	return t, nil
+}
+
+// deadlineConn extends both deadlines at each call, because net/http waits for the response throughout an upload.
+type deadlineConn struct{ net.Conn }
+
+func (c deadlineConn) Read(p []byte) (int, error) {
+	_ = c.SetDeadline(time.Now().Add(stallLimit)) // Read reports a closed connection
+	return c.Conn.Read(p)
+}
+
+func (c deadlineConn) Write(p []byte) (int, error) {
+	_ = c.SetDeadline(time.Now().Add(stallLimit)) // Write reports a closed connection
+	return c.Conn.Write(p)
+}
