@@ -240,13 +240,13 @@ func (m *machine) write(in raftstore.Invitation) error {
 	for _, f := range []file{
 		{path: filepath.Dir(m.path), mode: os.ModeDir | 0o750},
 		{path: cfg.Dir, mode: os.ModeDir | 0o700, writable: true},
-		{path: m.backupDir(), mode: os.ModeDir | 0o700, writable: true},
+		{path: SystemBackups, mode: os.ModeDir | 0o700, writable: true},
 		// In the data directory, a rotation can replace the secret.
 		{path: cfg.OwnSecret(), mode: 0o600, text: in.Secret, writable: true},
 		{path: adminFile, mode: 0o640, text: admin + "\n"},
 		{path: m.path, mode: 0o640, text: header + text},
 	} {
-		if f.path == adminFile && admin == "" {
+		if f.path == adminFile && admin == "" || f.path == SystemBackups && !m.system() { // the node creates any other backupDir
 			continue
 		}
 		if err := f.write(m.owner); err != nil {

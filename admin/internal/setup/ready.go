@@ -19,6 +19,8 @@ import (
 const (
 	readyPoll    = 100 * time.Millisecond
 	queryTimeout = 5 * time.Second
+	// slowStart is the time after which the command prints why the node is not ready.
+	slowStart = 10 * time.Second
 )
 
 // Result describes a node that is ready. It holds no password.
@@ -59,6 +61,7 @@ func (m *machine) start(ctx context.Context) (Result, error) {
 		}
 	}
 	var waiting error
+	slow := time.After(slowStart)
 	for {
 		if err := m.check(ctx, cfg, &result); err == nil {
 			return result, nil
@@ -70,6 +73,8 @@ func (m *machine) start(ctx context.Context) (Result, error) {
 			return result, err
 		case <-ctx.Done():
 			return result, fmt.Errorf("the node is not ready yet (%v); it keeps trying, so see its log, and run this command again", waiting)
+		case <-slow:
+			m.progress(fmt.Sprintf("Waiting for the node: %v.", waiting))
 		case <-time.After(readyPoll):
 		}
 	}

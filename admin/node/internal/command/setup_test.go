@@ -100,7 +100,12 @@ func TestInitAndJoin(t *testing.T) {
 	}
 
 	// A member keeps its cluster, even after it has lost its directory.
+	nodetest.Must(t, errors.Join(os.MkdirAll(other.file("data-backups"), 0o700), os.Chmod(other.file("data-backups"), 0o755)))
 	other.setUp("", "c", "init")
+	if info, err := os.Stat(other.file("data-backups")); err != nil || info.Mode().Perm() != 0o755 {
+		t.Errorf("init has taken over an existing directory: %v (%v)", info, err)
+	}
+	other.setUp("to move it, run kill ", "c", "join", made.Token) // its only node cannot be removed
 	other.setUp("the token is for cluster "+made.Cluster, "c", "join", made.Token)
 	other.stop()
 	nodetest.Must(t, os.RemoveAll(other.file("data")))
@@ -136,12 +141,16 @@ func TestInitLeavesOtherFilesAlone(t *testing.T) {
 	if info, err := os.Stat(dir); err != nil || info.Mode().Perm() != 0o755 {
 		t.Errorf("the directory is now %v (%v)", info.Mode(), err)
 	}
+	diary := filepath.Join(dir, "journal", "2019", "diary")
+	nodetest.Must(t, errors.Join(os.MkdirAll(filepath.Dir(diary), 0o755), os.WriteFile(diary, nil, 0o600)))
 	p := nodetest.NewProcess(t, nodetest.Binary(t), "n1")
 	p.Dir = dir
 	p.Start(t)
 	p.WaitLease(t)
+	nodetest.Retry(t, p.Addr, "CODIS.JOURNAL", "PURGE")
 	p.Stop(nodetest.Within(t, nodetest.Timeout))
 	nodetest.ReadFile(t, own)
+	nodetest.ReadFile(t, diary)
 }
 
 // TestFormerMemberNeverBootstraps wipes the directory of nodes whose config files have no join line.
