@@ -9,7 +9,7 @@ cd admin/package
 
 # Helm reports at each call that the chart's alerts.yaml is a link.
 helm() { command helm "$@" 2> >(grep -v 'symbolic link' >&2); }
-options=tls.secretName=tls,podMonitor.enabled=true,prometheusRule.enabled=true,networkPolicy.enabled=true,backup.to=s3://bucket,backup.secretName=s3
+options=tls.secretName=tls,podMonitor.enabled=true,prometheusRule.enabled=true,networkPolicy.enabled=true,backup.to=s3://bucket,backup.secretName=s3,serviceAccountName=codis
 helm lint --quiet --strict --kube-version 1.28.0 chart
 helm lint --quiet --strict --kube-version 1.28.0 chart --set $options
 for invalid in nodes=2 groups=5 replicas=3 node=5; do

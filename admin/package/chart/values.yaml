@@ -45,6 +45,8 @@ backup:
 zoneSpread: ScheduleAnyway
 nodeSelector: {}
 tolerations: []
+# Name of an existing ServiceAccount for all pods, such as one with a role for backup.to.
+serviceAccountName: ""
 podAnnotations: {}
 # More node options, such as {name: CODIS_LOG_FORMAT, value: json}.
 extraEnv: []
