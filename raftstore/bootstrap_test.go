@@ -96,6 +96,19 @@ func TestBootstrapWaits(t *testing.T) {
 	}
 }
 
+func TestFormerMemberIgnoresBootstrapExpect(t *testing.T) {
+	t.Parallel()
+	nodes := expecting(t, "a", "b", "c")
+	for _, n := range nodes {
+		n.cfg.NeverBootstrap = true
+	}
+	openAll(nodes[1:])
+	nodes[0].open().waitJoinError("no member of the existing cluster is reachable")
+	if phase := nodes[0].local.current().Phase; phase != phaseJoining {
+		t.Errorf("the node is %s", phase)
+	}
+}
+
 func TestBootstrapWithSpareAddress(t *testing.T) {
 	t.Parallel()
 	nodes := expecting(t, "a", "b", "c", "d")

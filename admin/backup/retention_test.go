@@ -68,4 +68,8 @@ func TestRetention(t *testing.T) {
 	}
 	c.Keep = 1
 	expect(foreign, filepath.Join(annotated, tableFile), renamed, running.Dir, create())
+	c.Keep = 7
+	recent := create()
+	c.Expired = Began(recent) // other machines have the rest of the seven
+	expect(foreign, annotated, renamed, running.Dir, recent, create())
 }

@@ -197,3 +197,23 @@ func TestReleaseReads(t *testing.T) {
 		}
 	}
 }
+
+func TestReportNamesAnUnusedValkey(t *testing.T) {
+	dir := t.TempDir()
+	t.Setenv("PATH", dir)
+	for _, name := range []string{"redis-server", "valkey-server"} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\necho Redis server v=7.0.15 sha=0\n"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for executable, want := range map[string]string{"": filepath.Join(dir, "valkey-server"), "redis-server": ""} {
+		v, err := New(Config{Dir: dir, Capacity: 1, Executable: executable, Logger: slog.New(slog.DiscardHandler), Changed: func() {},
+			State: func() (*topology.State, bool) { return topology.NewState(), true }})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if v.Refresh(t.Context()); v.Report().Unused != want {
+			t.Errorf("executable %q: got %+v, want %q", executable, v.Report(), want)
+		}
+	}
+}
