@@ -10,17 +10,18 @@ import (
 	"codis/testdata/lab"
 )
 
-// settle waits until all jobs have finished and every replica has caught up with its master.
-func (t *trial) settle(ctx context.Context) {
+// settle waits until all jobs have finished and every replica has caught up with its master, and reports whether they did.
+func (t *trial) settle(ctx context.Context) bool {
 	deadline := time.Now().Add(t.opt.JobTimeout)
 	reason := ""
 	for time.Now().Before(deadline) {
 		if reason = t.unsettled(ctx); reason == "" {
-			return
+			return true
 		}
 		lab.Sleep(ctx, 200*time.Millisecond)
 	}
 	t.stuck("not settled %v after the last fault: %s", t.opt.JobTimeout, reason)
+	return false
 }
 
 func (t *trial) unsettled(ctx context.Context) string {

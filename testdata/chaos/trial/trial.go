@@ -168,11 +168,15 @@ func play(ctx context.Context, l *lab.Lab, o Options) (report driver.Report, err
 		return report, err
 	}
 	t.settle(ctx) // the replicas must have everything before the first fault
-	t.storm(ctx)
+	quiet := t.storm(ctx)
 	if err := ctx.Err(); err != nil {
 		return report, err
 	}
 	t.promotions = t.watch.promotions(t.site)
+	if !quiet {
+		t.rec.found(Wrong, nil, "the keys were not audited, because a cutover or failover during the audit would make them look lost")
+		return t.report(), nil
+	}
 	t.audit(ctx)
 	t.checkRegisters(l.Dir)
 	if err := t.checkObjects(ctx); err != nil {
@@ -186,8 +190,8 @@ func play(ctx context.Context, l *lab.Lab, o Options) (report driver.Report, err
 }
 
 // storm runs the load, migrations and faults for the configured duration. It then keeps the load running until the cluster has
-// settled.
-func (t *trial) storm(ctx context.Context) {
+// settled, and reports whether it has.
+func (t *trial) storm(ctx context.Context) (quiet bool) {
 	loading, stopLoad := context.WithCancel(ctx)
 	defer stopLoad()
 	storming, cancel := context.WithTimeout(ctx, t.opt.Duration)
@@ -214,7 +218,7 @@ func (t *trial) storm(ctx context.Context) {
 	rest.Go(func() { t.runRules(storming) })
 	rest.Wait()
 	t.rec.event("the faults are over")
-	t.settle(ctx)
+	quiet = t.settle(ctx)
 	t.checkCaches(ctx)
 	stopLoad()
 	clients.Wait()
@@ -223,4 +227,5 @@ func (t *trial) storm(ctx context.Context) {
 	for _, p := range t.taps {
 		p.reading.Wait()
 	}
+	return quiet
 }
