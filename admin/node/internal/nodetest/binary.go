@@ -40,7 +40,7 @@ func build(name, commands string) (string, error) {
 	}
 	path := filepath.Join(dir, "codis")
 	cmd := exec.Command("sh", "-ec", commands)
-	cmd.Dir, cmd.Env = Root, append(os.Environ(), "OUT="+path)
+	cmd.Dir, cmd.Env = Root, append(os.Environ(), "OUT="+path, "GOGC=400") // a larger heap makes the compiler faster
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build codis (%s): %w: %s", name, err, out)
 	}
