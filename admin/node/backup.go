@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -30,6 +31,9 @@ const (
 
 // testDestination returns why this node cannot store backups at a destination, or "".
 func (n *Node) testDestination(ctx context.Context, d admin.BackupDestination) string {
+	if dir, _ := filepath.Abs(n.Config.Dir); strings.HasPrefix(filepath.Clean(d.To)+"/", dir+"/") {
+		return d.To + " is in the node's data directory, whose files the node may delete"
+	}
 	ctx, cancel := context.WithTimeout(ctx, destinationTimeout)
 	defer cancel()
 	if err := backup.CheckDestination(ctx, backup.Config{Dir: d.To, Endpoint: d.Endpoint}); err != nil {

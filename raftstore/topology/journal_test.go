@@ -82,7 +82,7 @@ func TestFlushesLeaveRoomInTheHistory(t *testing.T) {
 
 func TestFlushNoteOffersOnlyAPossibleRewind(t *testing.T) {
 	t.Parallel()
-	for version, want := range map[string]string{"7.2.4": "codis rewind", "6.2.14": "only a backup"} {
+	for version, want := range map[string]string{"7.2.4": "codis rewind", "6.2.14": "restore the keys from a backup"} {
 		s := NewState()
 		s.Format, s.Slots[0].Group, s.Fleet.Servers = StateFormat, 1, []ManagedServer{{Group: 1, Phase: ServerMember}}
 		s.Groups[1] = Group{ID: 1, Servers: []Server{{Version: version}}}

@@ -108,9 +108,12 @@ func (c *collector) journal(id string, j journal.Status) {
 			Cause:  fmt.Sprintf("node %s cannot keep a journal of its servers: %s", id, j.Problem),
 			Remedy: Advise("free disk space; the node's directories servers, journal and kept must be on one file system with hard links")})
 	case j.Shortened != 0:
+		remedy := "add disk space, or lower journal-max-age"
+		if j.Needed > 0 {
+			remedy = fmt.Sprintf("at the current rate of writes, that age needs about %s for kept-copy-max-bytes, which is a quarter of the disk by default; %s", bytesize.Format(j.Needed), remedy)
+		}
 		c.add(Problem{Level: LevelNotice, Code: "journal-short", Subject: Node(id),
-			Cause: fmt.Sprintf("the journal of node %s reaches back only to %s, although journal-max-age is %v", id, time.UnixMilli(j.Shortened).UTC().Format(time.RFC3339), maxAge),
-			Remedy: Advise("at the current rate of writes, that age needs about %s for kept-copy-max-bytes, which is a quarter of the disk by default; add disk space, or lower journal-max-age",
-				bytesize.Format(j.Needed))})
+			Cause:  fmt.Sprintf("the journal of node %s reaches back only to %s, although journal-max-age is %v", id, time.UnixMilli(j.Shortened).UTC().Format(time.RFC3339), maxAge),
+			Remedy: Advise("%s", remedy)})
 	}
 }
