@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	// narrowRequests is the number of requests with other IDs that get rules for exactly their keys. The next one gets their prefix.
+	// narrowRequests is how many requests whose keys differ only in an ID each get a rule for their exact keys. The next such request
+	// gets a rule for the common prefix.
 	narrowRequests = 2
 	// manyAlike replaces narrowRequests for keys that differ in a name, because these may be a few unrelated keys.
 	manyAlike = 8
@@ -79,7 +80,8 @@ type planning struct {
 	Demand
 	state     *topology.State
 	placement *topology.Placement
-	// unchecked is set for a script whose undeclared keys can go unnoticed. It needs a generous rule that stays.
+	// unchecked is set for a script whose undeclared keys can go unnoticed, because script-keys is not check. Such a script needs a wide
+	// prefix rule, which is not deleted automatically as a rule for exact keys is.
 	unchecked bool
 }
 
@@ -109,7 +111,8 @@ func Options(s *topology.State, p *topology.Placement, d Demand) (options []Opti
 	add(pl.objectOption())
 	family, repeated := pl.family()
 	exact := pl.exactOption(family)
-	// A script's next call is likely to use other keys. A rule for one object is the evidence that a rule for all of them needs.
+	// urgent puts the prefix rule before the rule for exact keys, because the next request is likely to use other keys. An Open demand
+	// whose keys belong to one object still gets the narrow rule first: such rules are the Evidence that a RuleObject needs.
 	urgent := repeated || pl.unchecked || pl.Open && len(pl.Objects) == 0
 	if hasDatabase(family) {
 		urgent = repeated && exact == nil
@@ -120,7 +123,7 @@ func Options(s *topology.State, p *topology.Placement, d Demand) (options []Opti
 	if add(exact); exact == nil && pl.mayBeNarrow() {
 		add(pl.prefixOption(d.Keys, family))
 	}
-	if hasDatabase(family) && !hasDatabase(pl.Family) { // other requests have widened it
+	if hasDatabase(family) && !hasDatabase(pl.Family) { // only earlier requests have widened the family to the database
 		add(pl.prefixOption(pl.Family, pl.Family))
 	}
 	if !urgent {
@@ -161,7 +164,7 @@ func (pl planning) satisfied() bool {
 // mayBeNarrow reports whether a rule for the demand's Keys is enough for the request.
 func (pl planning) mayBeNarrow() bool {
 	listsAll := !pl.Open || pl.Undeclared && !pl.unchecked && len(pl.Keys) < maxPrefixes
-	// The user has passed the check for a declared key.
+	// A declared key may be outside the user's reach, because the request has already passed the ACL check for that key.
 	permitted := !slices.ContainsFunc(pl.Keys, func(p topology.KeyPrefix) bool {
 		return (pl.Open || !isExact(p.Prefix)) && !pl.Reach.includes(p.Prefix)
 	})
@@ -204,7 +207,8 @@ func (d Demand) mayReplace(r topology.Rule) bool {
 	})
 }
 
-// checkLimits returns an error if an operator has declined the rule, or if there would be too many.
+// checkLimits returns an error if an operator has declined the rule, or if adding it would exceed the limit on automatic rules or on
+// their prefixes. Rules for exact keys are counted separately from all others, and colocate-max-rules applies to each family of them.
 func (pl planning) checkLimits(rule topology.Rule, replaced []topology.Rule) error {
 	for _, f := range pl.state.Declined {
 		if pl.declines(f.Rule(), rule) {
@@ -215,29 +219,36 @@ func (pl planning) checkLimits(rule topology.Rule, replaced []topology.Rule) err
 	rules, prefixes := 0, len(rule.Prefixes)
 	for _, r := range pl.state.Rules {
 		isReplaced := slices.ContainsFunc(replaced, func(old topology.Rule) bool { return old.Name == r.Name })
-		if r.Auto == nil || isReplaced || (r.Kind == topology.RuleExact) != isExactRule {
+		sharesPrefixLimit := r.Auto != nil && (r.Kind == topology.RuleExact) == isExactRule
+		if isReplaced || !sharesPrefixLimit {
 			continue
 		}
-		if prefixes += len(r.Prefixes); !isExactRule || sameFamily(r, rule) {
+		prefixes += len(r.Prefixes)
+		sharesRuleLimit := !isExactRule || sameFamily(r, rule)
+		if sharesRuleLimit {
 			rules++
 		}
 	}
-	full := rules >= pl.state.Settings.Int("colocate-max-rules") && len(replaced) == 0
+	raisesRuleCount := len(replaced) == 0
+	tooManyRules := raisesRuleCount && rules >= pl.state.Settings.Int("colocate-max-rules")
+	tooManyExactKeys := isExactRule && prefixes > topology.MaxExactKeys
+	tooManyPrefixes := !isExactRule && prefixes > topology.MaxPrefixes/2 // the other half is reserved for operators' rules
 	switch {
-	case full && isExactRule:
+	case tooManyRules && isExactRule:
 		return fmt.Errorf("%d such requests already have a rule for their exact keys (colocate-max-rules)", rules)
-	case full:
+	case tooManyRules:
 		return fmt.Errorf("there are already %d automatic rules (colocate-max-rules)", rules)
-	case isExactRule && prefixes > topology.MaxExactKeys:
+	case tooManyExactKeys:
 		return fmt.Errorf("automatic rules may have at most %d exact keys", topology.MaxExactKeys)
-	case !isExactRule && prefixes > topology.MaxPrefixes/2: // leave the rest to operators
+	case tooManyPrefixes:
 		return fmt.Errorf("automatic rules may have at most %d prefixes", topology.MaxPrefixes/2)
 	}
 	return nil
 }
 
-// declines reports whether a rule that an operator has deleted rules out a new one. Narrower kinds of rules may follow it, and a wider
-// rule may include its keys if other traffic needs that.
+// declines reports whether a new rule must be refused because an operator has deleted an earlier one. A deleted RuleExact blocks rules
+// of every kind, and any other rule blocks only its own kind. A deleted prefix rule blocks only the demands for its own keys, so a rule
+// that other traffic needs may still include those keys.
 func (pl planning) declines(deleted, rule topology.Rule) bool {
 	switch {
 	case deleted.Kind != rule.Kind && deleted.Kind != topology.RuleExact:
