@@ -114,7 +114,7 @@ func (r RuleOptions) limits() topology.JobOptions {
 type RuleAdd struct {
 	Name string    `syntax:"name" json:"name" doc:"Name of the rule"`
 	DB   *Database `syntax:"[DB n]" json:"db" doc:"Match only this database; without a prefix, all of its keys"`
-	// These two precede PREFIX, because an earlier version would take them for more prefixes after it.
+	// Separator and Split must precede Prefixes: after PREFIX, an earlier version would parse their keywords as further prefixes.
 	Separator string   `syntax:"[SEPARATOR c]" json:"separator" doc:"Keep together only the keys of each object: those with the same ID between the prefix and this character"`
 	Split     bool     `syntax:"[SPLIT]" json:"split" doc:"Leave the keys sharded, and run transactions on them once per group, without atomicity; deletes their automatic rules"`
 	Prefixes  Prefixes `syntax:"[PREFIX p ...]" json:"prefixes" doc:"Match keys that start with this literal text; may be repeated"`
@@ -370,7 +370,7 @@ func (o *Ops) preflightSuperseded(ctx context.Context, s *topology.State, r Rule
 	return report
 }
 
-// startDeletingSuperseded starts the jobs that delete those rules, and stores the ID of the last one in job.
+// startDeletingSuperseded starts jobs that delete the automatic rules that conflict with r, and stores the last job's ID in job.
 func (o *Ops) startDeletingSuperseded(ctx context.Context, who Caller, r RuleAdd, job *uint64) error {
 	for _, name := range o.cfg.Store.State().Superseded(r.rule()) {
 		out, err := o.cfg.Store.Propose(ctx, topology.Command{Who: who.Name, Body: topology.RuleDel{Name: name, Options: r.limits()}})
@@ -382,7 +382,7 @@ func (o *Ops) startDeletingSuperseded(ctx context.Context, who Caller, r RuleAdd
 	return nil
 }
 
-// deleteSuperseded deletes those rules, and waits for their jobs.
+// deleteSuperseded deletes the automatic rules that conflict with r, and waits for their jobs.
 func (o *Ops) deleteSuperseded(ctx context.Context, who Caller, r RuleAdd) error {
 	if err := checksError(o.preflightSuperseded(ctx, o.cfg.Store.State(), r)); err != nil && !r.Force {
 		return err

@@ -24,12 +24,13 @@ const (
 	demandCommand = "CODIS.DEMAND"
 	// demandRetry is the interval at which a demand is retried while the cluster cannot act on it.
 	demandRetry = 100 * time.Millisecond
-	// demandChecks bounds the checks that clients wait for. The job itself checks each key.
+	// demandChecks is the timeout of the preflight checks for an automatic rule. It is short because clients are waiting, and because
+	// the job checks each key anyway.
 	demandChecks = 500 * time.Millisecond
-	// A refusal is repeated for refusalExpiry, or for abandonedExpiry if its job was abandoned.
+	// The leader caches the refusal of a rule for refusalExpiry, or for abandonedExpiry if the rule's job was abandoned.
 	refusalExpiry   = 10 * time.Second
 	abandonedExpiry = 10 * time.Minute
-	// jobUnit is the duration for which a job counts once against colocate-max-jobs.
+	// jobUnit weights long jobs: each full jobUnit that a job has run counts as one more job against colocate-max-jobs.
 	jobUnit = 30 * time.Second
 	// maxScanningJobs is the number of automatic jobs that may scan the servers at the same time.
 	maxScanningJobs = 4
@@ -182,8 +183,9 @@ func (o *Ops) advance(ctx context.Context, d affinity.Demand) (blockers []topolo
 	return nil, reasons.Err()
 }
 
-// changingKeys returns the jobs that have yet to decide where the keys of a demand are. A job that only has to delete them on their source
-// does not count. That of a database rule does, because DBSIZE in a transaction would count the job's own keys.
+// changingKeys returns the rule jobs that may still change the slots of a demand's keys. It omits a job whose rule is already in effect,
+// and that only has to delete the moved keys from their source. The job of a database rule is included until it has finished, because
+// DBSIZE in a transaction would count the job's temporary keys.
 func changingKeys(s *topology.State, d affinity.Demand) (jobs []topology.Job) {
 	for _, j := range s.RuleJobs() {
 		r, _ := s.Rule(j.Rule)
@@ -195,7 +197,7 @@ func changingKeys(s *topology.State, d affinity.Demand) (jobs []topology.Job) {
 	return jobs
 }
 
-// jobsInTheWay returns the rule jobs of which one must finish before that for r can start.
+// jobsInTheWay returns the rule jobs that keep a job for r from starting. The caller must wait until one of them has finished.
 func jobsInTheWay(s *topology.State, r topology.Rule) []topology.Job {
 	var scanning []topology.Job
 	for _, j := range s.RuleJobs() {
@@ -257,7 +259,7 @@ func (o *Ops) planAutomatic(ctx context.Context, s *topology.State, step affinit
 	idle.Jobs = maps.Clone(s.Jobs)
 	maps.DeleteFunc(idle.Jobs, func(_ uint64, j topology.Job) bool { return j.Rule == "" })
 	change := o.checkHomes(ctx, demandChecks, &idle, add, sizes, homes)
-	if change.checks.Err() != nil { // the checks may only have been too hasty
+	if change.checks.Err() != nil { // the short timeout may be the only cause, so retry with the full one
 		change = o.checkHomes(ctx, o.cfg.PreflightTimeout, &idle, add, sizes, homes)
 	}
 	if err := change.checks.Err(); err != nil {
@@ -342,7 +344,7 @@ func (a *autoRules) refusalOf(s *topology.State, r topology.Rule) error {
 	return nil
 }
 
-// recentJobs returns what counts against colocate-max-jobs.
+// recentJobs returns the number of jobs in the last hour, for comparison with colocate-max-jobs. See jobUnit for long jobs.
 func (a *autoRules) recentJobs(s *topology.State, now time.Time) int {
 	since := now.Add(-time.Hour)
 	a.jobs = slices.DeleteFunc(a.jobs, func(at time.Time) bool { return at.Before(since) })
@@ -416,8 +418,8 @@ func groupsWithSlots(s *topology.State) map[int]bool {
 	return groups
 }
 
-// recordedRules returns the automatic rules that the recorded traffic needs before a cluster gets its second group, and the state with
-// them. reasons explains why there are no others.
+// recordedRules returns the automatic rules that the recorded traffic needs before a cluster gets its second group, and the state after
+// adding them. If some of the traffic cannot get a rule, reasons explains why.
 func (o *Ops) recordedRules(ctx context.Context, s *topology.State, record affinity.Record) (adds []topology.RuleAdd, _ *topology.State, reasons []string) {
 	demands := affinity.Recorded(s, record)
 	for len(demands) > 0 {

@@ -141,7 +141,8 @@ func (o *Ops) checkLargestObject(s *topology.State, sizes map[int]keyspace.Load)
 	return nil
 }
 
-// checkSize returns an error if colocate-max-share forbids a group to hold a rule of the given size, of which some bytes are arriving.
+// checkSize returns an error if colocate-max-share forbids a group to hold a rule's keys. size is the total size of the keys in bytes,
+// and arriving is the part that would move in from other groups.
 func (o *Ops) checkSize(s *topology.State, group int, size, arriving int64) error {
 	health, share := o.cfg.Health(), int64(s.Settings.Int("colocate-max-share"))
 	own := health[s.Groups[group].Master]

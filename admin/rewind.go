@@ -39,7 +39,8 @@ func rewindOperations() []Operation {
 
 // RewindPlan describes the cluster at a time. Its encoding is internal to one version.
 type RewindPlan struct {
-	// Owners holds the group of each slot. Slots replaces it if an earlier version would misread the rules, which makes that version fail.
+	// Owners holds the group of each slot. If Rules has kinds that an older codis command would misread, the list is sent in Slots
+	// instead, so that such a command fails rather than misplacing keys.
 	Owners []int           `json:"owners"`
 	Slots  []int           `json:"slots,omitempty"`
 	Rules  []topology.Rule `json:"rules"`
@@ -124,7 +125,7 @@ func (o *Ops) planAt(ctx context.Context, s *topology.State, at int64) (p Rewind
 	return p, ""
 }
 
-// hasNewRules reports whether the command of a version before topology.RuleKindsFormat would misplace keys.
+// hasNewRules reports whether s has kinds of rules that a codis command from before topology.RuleKindsFormat does not understand.
 func hasNewRules(s *topology.State) bool {
 	return slices.ContainsFunc(s.Rules, func(r topology.Rule) bool { return r.Kind != topology.RulePin })
 }

@@ -175,8 +175,9 @@ func (c *claims) Claim(ctx context.Context, db int, writes, deletions [][]byte) 
 	return copies, err
 }
 
-// resolve handles names that exist on both servers. It quarantines the source's key if the target serves the name, and otherwise the
-// target's. It returns the former, or an error if the job may not resolve conflicts.
+// resolve handles key names that exist on both the source and the target. If clients are routed to the target for a name, it quarantines
+// the source's key, and otherwise the target's. It returns the names that it has quarantined on the source, or an error if the job may
+// not resolve conflicts.
 func (c *claims) resolve(ctx context.Context, db int, names [][]byte) (mover.Superseded, error) {
 	if len(names) == 0 {
 		return nil, nil

@@ -144,8 +144,9 @@ func (b *batch) copyRemaining(ctx context.Context, held uint64, until time.Time)
 	return nil
 }
 
-// markTarget writes a rule job's marker before the switch, which then takes its time. A later transaction can use keys that had different
-// owners, so a rewind to an earlier time must exclude all of it (SAFETY C7).
+// markTarget writes a rule job's cutover marker to the target before the slot table switches. The switch is then recorded with the
+// marker's time. A transaction after the switch can combine keys that were in different groups before, so it must follow the marker, or
+// a rewind to an earlier time would restore only a part of it (SAFETY C7).
 func (b *batch) markTarget(ctx context.Context) error {
 	if b.claims == nil || !b.c.store.State().Journaled(b.to) {
 		return nil

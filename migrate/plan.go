@@ -109,8 +109,8 @@ func plan(s *topology.State, o observation) []task {
 	return tasks
 }
 
-// occupancy records the pairs of source and target that each group is part of. Those of a rule job count only for that job, so that
-// a slow or blocked one holds up no other.
+// occupancy records, for each group, the pairs of source and target that it is part of. Each rule job is counted separately, so that a
+// slow or blocked rule job delays no other job.
 type occupancy struct {
 	state *topology.State
 	// pairs is indexed by the ID of the rule job, or 0 for all migrations, and by the group.

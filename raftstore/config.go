@@ -60,7 +60,7 @@ type Config struct {
 	// Reported, if set, is signaled without blocking when the leader receives a report. It should have capacity one.
 	Reported chan struct{}
 
-	// Network is nil for the operating system's.
+	// Network opens connections and listeners. If it is nil, the operating system's network is used.
 	Network resp.Network
 	// Clock, if set, replaces Boottime.
 	Clock func() int64

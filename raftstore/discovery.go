@@ -181,7 +181,8 @@ func (ds *discovery) handleReply(ctx context.Context, hello, reply greeting, err
 		ds.local.failAsDuplicate(lease.ErrCopy)
 		return true
 	}
-	// A copy that was a member for a while has its own address in its table, and learns that of the original only here.
+	// Check whether this process runs from a copy of another node's directory. If the copy has been a member for a while, its own table
+	// has the copy's address, so only a peer's table reveals the address of the original.
 	for _, known := range reply.Table {
 		if known.PeerAddr == ds.self.PeerAddr {
 			continue
@@ -243,6 +244,7 @@ type announcement struct {
 	Node topology.Node `json:"node"`
 	// Starts is the number of times the node's directory has been opened. It orders announcements regardless of who relayed them.
 	Starts uint64 `json:"starts"`
-	// firstHand overrides that order, since a copy of the directory may have been opened more often.
+	// firstHand is set if the announcement came from the node itself. It then takes precedence regardless of Starts, since a copy of the
+	// node's directory may have been opened more often than the original.
 	firstHand bool
 }

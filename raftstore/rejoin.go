@@ -32,7 +32,8 @@ type formerNode struct {
 	Automatic bool `json:"automatic,omitempty"`
 	// Site is the site that the node belonged to.
 	Site string `json:"site,omitempty"`
-	// State lets a recovered cluster see which credentials it has brought back.
+	// State describes the credentials that the node knew before its reset, so that the cluster can detect changes that a recovery has
+	// undone.
 	State topology.FormerState `json:"state,omitzero"`
 }
 

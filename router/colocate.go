@@ -141,7 +141,7 @@ func (c *colocator) request(d affinity.Demand, use affinity.Use) (_ *ruleCall, r
 			switch delete(c.calls, kind); {
 			case errors.Is(err, context.DeadlineExceeded):
 				_ = c.refuse(kind, errRulePending)
-			case err != nil && call.script != "": // it has run, so no request may be waiting to report this
+			case err != nil && call.script != "": // the script may have finished, so record the refusal even if no request waits
 				_ = c.explain(errCrossSlot, use, d, c.refuse(id, err))
 			case err != nil:
 				_ = c.refuse(id, err)

@@ -42,7 +42,8 @@ func (lc *locator) checksRuled(slot int) bool {
 }
 
 // recordRuled records keys that share a slot only because of co-location rules, so that attempts to delete those rules are refused. A
-// batch keeps its kind, because a setting can make it independent of them. A rule for exact keys returns when it is needed.
+// batch is still recorded as a batch, because the setting transactions can let it run without the rules. Keys with a rule for exact keys
+// are not recorded, because the leader adds such a rule again when it is needed.
 func (lc *locator) recordRuled(use affinity.Use) {
 	if use.Kind != topology.AffinityBatch {
 		use.Kind = topology.AffinityRuled

@@ -20,13 +20,14 @@ type aclAudit struct {
 	user   string
 	caller *acl.User
 	before scripts.Denial
-	// denied is the result.
+	// denied is set by end if the ACL has denied the call an access outside its scope.
 	denied bool
 }
 
 func (a *aclAudit) start(log []byte) { a.before = scripts.LastDenial(log, a.user) }
 
-// end ignores the denials that the caller would also get on a single server.
+// end sets denied from the ACL LOG after the call. It ignores denials that are due to the caller's own permissions, since the caller
+// would also get those on a single server.
 func (a *aclAudit) end(log []byte) {
 	d := scripts.LastDenial(log, a.user)
 	name, _, _ := bytes.Cut(d.Object, []byte("|"))
@@ -34,7 +35,8 @@ func (a *aclAudit) end(log []byte) {
 	a.denied = isOwn && d.Follows(a.before)
 }
 
-// follow completes a call that has just been sent once it has both its reply and the log. Durability can delay the former.
+// follow requests the ACL LOG after a call that has just been sent, and completes the call once both replies have arrived. The call's
+// own reply can come last, if it has to wait for replicas.
 func (a *aclAudit) follow(b *backend, q *request, w *rewrite) {
 	var held []byte
 	missing := 2

@@ -81,7 +81,7 @@ func (sa *scriptSampler) encodeScope(r *affinity.Request, schedule *sampleSchedu
 	return encoded
 }
 
-// keptCall is what the reply to a checked call needs if it was stopped.
+// keptCall holds the parts of a script call that are needed to request a rule and build the error if the check stops the script.
 type keptCall struct {
 	affinity.Request
 	id uint64
@@ -107,7 +107,8 @@ func keepCall(r *affinity.Request, schedule *sampleSchedule) *keptCall {
 	return call
 }
 
-// stopped asks for the rule that a call has lacked for the given commands, and returns the client's error.
+// stopped handles a script call that was stopped for leaving its scope with the given commands. It requests the rule that they need, and
+// returns the error reply for the client.
 func (sa *scriptSampler) stopped(s *session, call *keptCall, commands [][][]byte) []byte {
 	run := affinity.NewScriptRun(sa.l.table.Placement, &call.Request)
 	if len(call.Keys) == 0 && call.Anchor == nil {

@@ -113,7 +113,8 @@ func (sa *scriptSampler) newRun(r *affinity.Request) *affinity.ScriptRun {
 func (sa *scriptSampler) needsRehearsal(r *affinity.Request, schedule *sampleSchedule) bool {
 	l := sa.l
 	isSample := l.now >= schedule.next && sa.affords(schedule)
-	if !l.checksScripts() && (l.table.OneGroup || !l.r.automatic()) { // no call would wait, but a function cannot be sampled otherwise
+	// No call waits for a rule in this mode, so rehearse only to sample a function, which cannot be wrapped in a probe.
+	if !l.checksScripts() && (l.table.OneGroup || !l.r.automatic()) {
 		return isSample && isFunction(r)
 	}
 	known := sa.suspects[scriptID(r)]

@@ -67,7 +67,7 @@ type sampleSchedule struct {
 	confined, escapes, leaves bool
 	// compiled is the server's reply to Probe.CompileRequest.
 	compiled scripts.Compiled
-	// slow is set after a slow rehearsal, and copies after one of a script whose COPY stays in its database.
+	// slow is set once a rehearsal has been slow. copies is set once a rehearsal has shown that the script's COPY stays in its database.
 	slow, copies bool
 	// raises is set after a rehearsal of a script that has no pcall, and so cannot hide an ACL denial.
 	raises bool

@@ -68,9 +68,9 @@ type replyEdits struct {
 	changes map[int]func(reply []byte) []byte
 	// hidden lists the positions of internal commands, in ascending order.
 	hidden []int
-	// logouts lists those among them that are the AUTH after a script.
+	// logouts lists the positions of the internal AUTH commands that restore the connection's user after a script.
 	logouts []int
-	// audits has the readers of those among them that are an ACL LOG.
+	// audits maps the position of each internal ACL LOG to the function that reads its reply.
 	audits map[int]func(reply []byte)
 }
 

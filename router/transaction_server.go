@@ -58,7 +58,8 @@ func (l *loop) readsAllGroups(r *affinity.Request) bool {
 	return l.table.Limits.SplitBatches && !l.table.OneGroup && !whole && r.Cmd.Flags.Has(command.FlagReadonly)
 }
 
-// placeClusterRead is place for such a command. It needs no slot, because the node serves it or sends it to the group in its cursor.
+// placeClusterRead is like place, for a command for which readsAllGroups is true. The command needs no slot, because the node serves it
+// itself or, for SCAN, sends it to the group that the cursor names.
 func (t *txState) placeClusterRead(r *affinity.Request) (int, error) {
 	if !t.open.splits {
 		return noSlot, &crossSlot{errWholeDatabaseIn(r.Cmd), affinity.Use{Kind: topology.AffinityCommand, Keys: []affinity.Key{{DB: r.DB}}}}

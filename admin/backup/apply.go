@@ -13,7 +13,7 @@ import (
 
 // This file has the part of a rewind that changes keys.
 
-// maxPasses is how often the changes are sent if masters keep changing.
+// maxPasses is the maximum number of times that the changes are sent if masters keep changing.
 const maxPasses = 4
 
 // apply records the start in the journal, and makes the changes.
@@ -96,7 +96,7 @@ func (r *rewinder) writeAll(ctx context.Context, m *meter, first bool) error {
 	m.planned.Store(r.result.Changes())
 	masters, checked, room, remaining := &masters{Config: r.Config, evict: r.MakeRoom}, time.Time{}, usage{}, r.need()
 	write := func(b batch) error {
-		// Clients write too, so check the memory again whenever the part that was checked last is used up.
+		// Clients use memory too, so check it again every second, and once the rewind has written as much as the last check allowed.
 		if first && (time.Since(checked) > time.Second || !room.covers(b.Usage)) {
 			room, checked = b.Usage.atLeast(checkEvery, remaining), time.Now()
 			if err := masters.check(ctx, room); err != nil {

@@ -152,7 +152,7 @@ type masters struct {
 	Config
 	// targets is keyed by group. It is nil until it has been read, and after a failure.
 	targets map[int]redis.Target
-	// evict is set if they may evict keys to make room.
+	// evict is set if the masters may evict keys to make room.
 	evict bool
 }
 

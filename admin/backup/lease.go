@@ -25,7 +25,8 @@ func newRewindLease(c Config) *rewindLease {
 	return &rewindLease{Config: c, id: strings.ToLower(rand.Text()[:8])}
 }
 
-// prepare protects the source from pruning, and waits as long as the lease of a killed rewind can last.
+// prepare keeps the nodes from pruning the journal files that the rewind will read. If another rewind holds the lease, prepare waits
+// long enough for that lease to expire, in case its holder was killed.
 func (l *rewindLease) prepare(ctx context.Context) error {
 	at := int64(0)
 	if !l.At.IsZero() {
@@ -49,7 +50,7 @@ func (l *rewindLease) prepare(ctx context.Context) error {
 	}
 }
 
-// begin acquires the lease, and records the rewind in the history. It returns the time of the state before it, or 0.
+// begin acquires the lease, and records the rewind in the history. It returns the time to rewind to in order to undo this rewind, or 0.
 func (l *rewindLease) begin(ctx context.Context, text string) (undo int64, _ error) {
 	command := []string{"CODIS.REWIND", "BEGIN", text}
 	if l.renewed = time.Now(); l.previewed != 0 {
@@ -62,7 +63,7 @@ func (l *rewindLease) begin(ctx context.Context, text string) (undo int64, _ err
 	return begun.At, nil
 }
 
-// renew must precede each write.
+// renew extends the lease if a quarter of it has passed. It must be called before each write.
 func (l *rewindLease) renew(ctx context.Context) error {
 	if l.previewed == 0 || time.Since(l.renewed) < topology.RewindLease/4 {
 		return nil

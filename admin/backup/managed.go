@@ -254,8 +254,9 @@ func (m *managedRestore) connect(ctx context.Context, status admin.RestoreStatus
 
 const unencrypted = "warning: this machine has no server certificate, so it sends the data to the servers without TLS; to encrypt it, pass a node's certificate with --cert and --key"
 
-// chooseFiles replaces the TLS files that only the nodes' machines have. The certificate is the one that the feed presents, so the
-// servers must accept it from a master. There is none if this machine has none.
+// chooseFiles sets c.tls.Files to TLS files that are usable on this machine, since the cluster's settings may name files that only the
+// nodes have. This process presents the certificate when it acts as the servers' master, so it must be a server certificate. If this
+// machine has none, only the CA is set.
 func (c *Config) chooseFiles(node secure.Files) error {
 	ca := c.tls.CA
 	if err := (secure.Client{On: true, Files: secure.Files{CA: ca}}).Check(); err != nil {

@@ -12,18 +12,19 @@ import (
 	"codis/raftstore/topology"
 )
 
-// ownership decides which keys of a group's former data count, and remembers the others. It is safe for concurrent use.
+// ownership decides which keys in a group's former data are restored: those whose slot the group owned at that time. It remembers the
+// keys that it finds in any other group. It is safe for concurrent use.
 type ownership struct {
-	// owners holds the group of each slot under placement. It is nil for a kept copy, all of whose keys count.
+	// owners holds the group of each slot under placement. It is nil for a kept copy, all of whose keys are accepted.
 	owners    []int
 	placement *topology.Placement
 
 	mu sync.Mutex
-	// existed holds the keys that have counted, by database.
+	// existed holds the keys that claim has accepted, by database.
 	existed map[int]keySet
-	// foreign holds the group in which each other key was found, or 0 if there were several.
+	// foreign maps each key that was found outside its owner to the group that had it, or to 0 if several did.
 	foreign map[dbKey]int
-	// adopted, if not nil, holds the only keys that count from now on, with their groups.
+	// adopted, if not nil, holds the only keys that claim still accepts, each with the group to take it from.
 	adopted map[dbKey]int
 }
 
@@ -65,7 +66,8 @@ func (o *ownership) stranded() map[dbKey]int {
 	return o.foreign
 }
 
-// adopt makes only those stranded keys count that a rule has been added for since, and returns their groups.
+// adopt selects the stranded keys that had no co-location rule at the time, but have one now. Afterwards claim accepts only these keys.
+// adopt returns the groups whose data contains them.
 func (o *ownership) adopt(now *topology.Placement) (groups []int) {
 	o.adopted = map[dbKey]int{}
 	for key, group := range o.stranded() {

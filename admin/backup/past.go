@@ -38,7 +38,7 @@ type part struct {
 
 // origin is one way to load a part.
 type origin struct {
-	// load is sent to a node. If it names none, this process runs the server, with files.
+	// load asks a node for the temporary server. If load names no node, this process runs the server itself, and loads files into it.
 	load  admin.RewindLoad
 	files scratch.Files
 	// file is a backup's file, which this process sends to the server from path; nil if the server starts with its data.

@@ -37,7 +37,7 @@ func (t *Taken) noteRemoval(location string, err error) {
 // Create calls Take, and records the backup in the cluster.
 func Create(ctx context.Context, c Config) ([]string, error) {
 	t, err := Take(ctx, c)
-	if err != nil || !c.At.IsZero() { // that is no evidence that recent data is backed up
+	if err != nil || !c.At.IsZero() { // a backup of an earlier time is not recorded, because it lacks the recent data
 		return t.Notes, err
 	}
 	details, _ := json.Marshal(t.BackupDetails)                                                                                  // strings and numbers always encode

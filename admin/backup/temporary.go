@@ -118,7 +118,8 @@ func (c Config) withServer(ctx context.Context, o origin, work func(context.Cont
 	return cmp.Or(context.Cause(ctx), err)
 }
 
-// awaitServer waits until a temporary server has loaded its files. That of a killed command runs until its lease expires.
+// awaitServer waits until a temporary server has loaded its files. If the host is busy with another rewind's server, awaitServer waits
+// long enough for that server's lease to expire, in case the other rewind was killed.
 func awaitServer(ctx context.Context, renew func(context.Context) (scratch.Status, error)) (scratch.Status, error) {
 	for start := time.Now(); ; {
 		status, err := renew(ctx)

@@ -18,7 +18,8 @@ func (c Config) Generated() bool { return c.generated }
 // beside a generated config file, because the systemd unit makes that directory read-only.
 func (c Config) BootstrapPermit() string { return filepath.Join(c.Dir, "bootstrap") }
 
-// memberFile holds the data directory of the member that has run with any other config file.
+// memberFile returns the path of the file that records that the node has been a cluster member. The file contains the path of the data
+// directory, and is used only if the config file is not Generated.
 func (c Config) memberFile() string { return c.file + ".member" }
 
 func (c Config) absoluteDir() string {
@@ -39,7 +40,7 @@ func (c Config) CheckBootstrap() error {
 	return nil
 }
 
-// ForbidBootstrap records that the node has an identity.
+// ForbidBootstrap records that the node has become a member, so that CheckBootstrap fails if it later loses its data directory.
 func (c Config) ForbidBootstrap() {
 	if c.generated {
 		_ = os.Remove(c.BootstrapPermit()) // only the first start has one

@@ -18,7 +18,7 @@ import (
 
 // Platform is what a node uses of its machine, apart from files. The simulator in testdata/sim has its own.
 type Platform struct {
-	// Network is nil for the operating system's.
+	// Network opens connections and listeners. If it is nil, the operating system's network is used.
 	Network resp.Network
 	// Clock and BeforeWrite are those of raftstore.Config.
 	Clock       func() int64

@@ -28,7 +28,8 @@ type rank struct {
 func (m member) rank(r criteria) rank {
 	k := rank{member: m, intact: !m.diverged(r) && !m.Emptied, stream: m.ReplID, offset: m.Offset,
 		fit: !slices.Contains(r.unfit, m.addr)}
-	k.punctual = m.clock == nil || *m.clock-r.clock <= probe.MaxSkew || r.durability > 0 // which allows only the newest replica
+	// With durable writes, the clock is ignored, because only the newest replica may be promoted.
+	k.punctual = m.clock == nil || *m.clock-r.clock <= probe.MaxSkew || r.durability > 0
 	if m.sharesStream(r.replID) || m.atOrigin(r) {
 		k.stream, k.offset = r.replID, m.commonOffset(r)
 	}

@@ -52,7 +52,7 @@ func mayBeRunning(g topology.Group, seen map[string]probe.Health) bool {
 	return master.Contact == probe.ContactAccepted || master.Failures > 0 && StillReplicating(g, seen) != ""
 }
 
-// StillReplicating returns a replica that has received data from its master since this node found that down, or "".
+// StillReplicating returns a replica that has received data from the master after this node found the master down, or "".
 func StillReplicating(g topology.Group, seen map[string]probe.Health) string {
 	return fedSince(g, seen, seen[g.Master].Since)
 }

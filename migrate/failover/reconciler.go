@@ -44,7 +44,7 @@ type groupState struct {
 	resultEpoch uint64
 	// failure is the reason why the last promotion failed or could not start.
 	failure string
-	// failing has the other steps whose last attempt failed.
+	// failing holds the steps, other than promotions, whose last attempt failed.
 	failing map[key]failing
 	// relievedAt is when the last attempt to replace an unfit master ended.
 	relievedAt time.Time

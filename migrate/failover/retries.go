@@ -56,7 +56,8 @@ const (
 	maxSyncs = 3
 	// The pause doubles from minSyncPause to maxSyncPause.
 	minSyncPause, maxSyncPause = 30 * time.Second, 10 * time.Minute
-	// syncedAfter is how long a link must last to end a series of attempts. One that has overflowed breaks once the replica has loaded.
+	// syncedAfter is how long a replication link must stay up for a synchronization to count as successful. If the master's output
+	// buffer has overflowed, the link breaks just after the replica has loaded the snapshot.
 	syncedAfter = 5 * time.Second
 )
 
@@ -67,7 +68,7 @@ type syncSeries struct {
 	counted int64
 	// attempts is the number so far, and paused the number at the last pause.
 	attempts, paused int
-	// given describes the time of that pause. A change that may have removed the cause ends the pause.
+	// given holds the conditions at the start of the last pause. If they change, the cause may be fixed, so the pause ends.
 	given         syncConditions
 	until, linked time.Time
 	pause         time.Duration

@@ -230,10 +230,11 @@ func successorIn(s *topology.State, g topology.Group, seen map[string]probe.Heal
 	return nil
 }
 
-// recentProbe is the age up to which a probe rules out a takeover, which takes longer.
+// recentProbe is the maximum age of a probe that proves that no other site has taken over. A takeover takes longer than this.
 const recentProbe = 3 * time.Second
 
-// mayHaveSuccessor reports whether a remote server has not been probed since this node was suspended.
+// mayHaveSuccessor reports whether another site could have taken over unnoticed: the last probe of one of the group's remote servers
+// succeeded, but is older than recentProbe. That happens after this node was suspended.
 func (d *decision) mayHaveSuccessor() bool {
 	return slices.ContainsFunc(d.g.Servers, func(v topology.Server) bool {
 		h := d.o.seen[v.Addr]

@@ -57,7 +57,7 @@ const (
 	stepRelieve
 	// stepPace delays the next full synchronization of a replica.
 	stepPace
-	// stepReread has the settings of the group's servers read again.
+	// stepReread makes the prober read the settings of the group's servers again.
 	stepReread
 )
 

@@ -91,8 +91,9 @@ func checkClocksOf(master, candidate member, probed probe.Health) error {
 	return checkClocks(probed.Skew, probed.Skew+*candidate.clock-*master.clock)
 }
 
-// onlyStalled reports whether a master that the voters find down still works between long stalls. A probe can wait for two slow calls of
-// fsync. Its reply then names the disk, and a switchover loses nothing.
+// onlyStalled reports whether a master that the voters consider down still works between long stalls. Such a master is worth waiting
+// for: a probe can be delayed by two slow calls of fsync, but its reply then identifies the disk as the cause, and the leader can
+// replace the master with a lossless switchover instead of a failover.
 func (d *decision) onlyStalled() bool {
 	m, patience := d.master, probe.PatienceOf(d.s.Settings)
 	if m.Failures > 0 && m.Contact != probe.ContactAccepted {

@@ -22,7 +22,7 @@ const (
 	maxPrefixes = 4096
 	// minMeasured is the number of keys of each prefix that are measured even beyond Survey.MaxKeys.
 	minMeasured = 1000
-	// minOutliers is the number of outliers from which they are typical of their prefix, and so are extrapolated.
+	// minOutliers is the number of unusually large keys that a prefix must have for them to count as typical, and to be extrapolated.
 	minOutliers = 4
 )
 

@@ -35,8 +35,8 @@ func (m *Mover) checkRoom(ctx context.Context, target *pipeline.Conn, need int64
 	return nil
 }
 
-// IsSmall reports whether a server with the given INFO memory takes this many bytes as it would take a client's writes: they are at most
-// 1% of its maxmemory, and it either has room or evicts.
+// IsSmall reports whether copying this many bytes to a server is as harmless as ordinary client writes: they are at most 1% of its
+// maxmemory, and the server either has room for them or evicts keys. info is the memory section of its INFO.
 func IsSmall(bytes int64, info resp.Info) bool {
 	return bytes <= info.Int("maxmemory")/100 && (info["maxmemory_policy"] != "noeviction" || bytes <= freeMemory(info))
 }

@@ -52,10 +52,11 @@ type Reports struct {
 const (
 	// MaxSkew is the largest tolerated difference between two clocks.
 	MaxSkew = 3 * time.Second
-	// CrashWindow is how long a crash counts. A server is unfit after maxCrashes, or after maxRestarts if no node knows which were planned.
+	// CrashWindow is the period over which crashes are counted. A server is unfit after maxCrashes within it. If no node reports on the
+	// server, crashes cannot be told from planned restarts, and the limit is maxRestarts.
 	CrashWindow             = 10 * time.Minute
 	maxCrashes, maxRestarts = 3, 5
-	// probation is how long a server that was unfit gets no master role that it does not have to take.
+	// probation is how long after being unfit a server is made a master only if there is no alternative.
 	probation = 10 * time.Minute
 )
 

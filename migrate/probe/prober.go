@@ -312,7 +312,7 @@ type Config struct {
 	Acknowledged func(addr string) uint64
 	// Reports returns what the nodes have told this one. It may be nil, and must not block.
 	Reports func() Reports
-	// Network is nil for the operating system's.
+	// Network opens connections. If it is nil, the operating system's network is used.
 	Network resp.Network
 	// Logger receives a line for each state change of a server. It may be nil.
 	Logger *slog.Logger

@@ -87,7 +87,7 @@ type stalls struct {
 	count int
 	// disk reports that the disk has caused one of them.
 	disk bool
-	// last is the end of the last stall, and until that of the resulting trouble.
+	// last is when the last stall ended. until is when the stalls cease to be reported as a Trouble.
 	last, until time.Time
 }
 

@@ -48,7 +48,7 @@ type Config struct {
 	TokenKey func(name string) []byte
 	// Superseded, if set, is called when a node of a cluster that was recovered from this one connects. It must not block.
 	Superseded func()
-	// Network is nil for the operating system's.
+	// Network opens connections and listeners. If it is nil, the operating system's network is used.
 	Network resp.Network
 	// Self is this node.
 	Self Identity

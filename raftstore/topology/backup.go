@@ -83,7 +83,8 @@ func (b Backup) IsIn(destination string) bool {
 	return !strings.HasPrefix(dir, "//") && path.Dir(dir) == path.Clean(destination)
 }
 
-// BackupMaxAge returns the age at which the last backup is overdue, or 0. The default leaves a longer schedule the margin of a daily one.
+// BackupMaxAge returns the age at which the last backup is overdue, or 0 for no limit. The default of backup-max-age assumes daily
+// backups, so it is extended by the time by which backup-every exceeds a day.
 func (s *State) BackupMaxAge() time.Duration {
 	limit := s.Settings.Duration("backup-max-age")
 	if _, chosen := s.Settings["backup-max-age"]; chosen || s.Settings.Text("backup-to") == "" {
@@ -106,7 +107,8 @@ func (s *State) NextBackup() int64 {
 	if to == "" {
 		return 0
 	}
-	if failures := s.BackupFailures(); failures > 0 { // each node gets a prompt turn
+	// The delay grows only after as many failures as there are nodes, so that every node gets to try soon.
+	if failures := s.BackupFailures(); failures > 0 {
 		rounds := failures / max(1, len(s.Nodes))
 		return s.Backups.Attempt.At + min(time.Second<<min(2*rounds, 11), 30*time.Minute, every).Milliseconds()
 	}
@@ -116,7 +118,7 @@ func (s *State) NextBackup() int64 {
 		case !s.Exists(b) || !b.IsIn(to):
 		case b.Scheduled:
 			next = b.At + every.Milliseconds()
-		default: // a timer may be taking them, and is rarely punctual
+		default: // an external timer may be taking the backups, so allow for its next one being late
 			next = b.At + (every + every/16).Milliseconds()
 		}
 	}

@@ -15,7 +15,8 @@ var (
 	countText   = regexp.MustCompile(`^(\d+) bytes of writes(?:: ([^;]*?))?(?:, keys .*|; .*)?$`)
 )
 
-// mergeLosses replaces the first estimate in the entry for a promotion's end with the best later statement, and drops the entries of those.
+// mergeLosses returns the history with one statement of each promotion's lost writes. The entry for the end of a promotion has a first
+// estimate, and later entries refine it. mergeLosses moves the refined result into the first entry, and drops the later ones.
 func mergeLosses(history []Change) []Change {
 	merged := make([]Change, 0, len(history))
 	ends := map[string][]string{} // matches of doneText, by epoch

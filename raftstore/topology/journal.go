@@ -18,7 +18,8 @@ const maxPast = 8192
 type Journal struct {
 	// Purged is the epoch of the last JournalPurge, or 0.
 	Purged uint64 `json:"purged,omitempty"`
-	// Past undoes the changes of slots and rules after the time Since, in Unix milliseconds. It is ordered by time.
+	// Past holds the values that each change of slots or rules has replaced, oldest first. With it, State.At can reconstruct any time
+	// after Since, which is in Unix milliseconds.
 	Past  []Former `json:"past,omitempty"`
 	Since int64    `json:"since,omitempty"`
 	// Holds is ordered by Hold.Since.
@@ -36,7 +37,7 @@ type Former struct {
 	// Rules holds the rules that were changed or deleted, and Added the names of the new ones.
 	Rules []Rule   `json:"rules,omitempty"`
 	Added []string `json:"added,omitempty"`
-	// Toggled replaces an entry in Rules if the change was one cutover of a rule job.
+	// Toggled is stored instead of a whole rule in Rules if the change was one cutover of a rule job.
 	Toggled *Toggled `json:"toggled,omitempty"`
 }
 
@@ -132,7 +133,7 @@ func (s *State) remember(before *State, at int64) {
 }
 
 // At returns the slots' owners and the rules at a time, in Unix milliseconds, as a state that supports Placement and Label. A change
-// counts only after its own time. It returns nil if the state does not reach back that far, or no slot was assigned.
+// made at exactly that time is not included. At returns nil if s.Journal does not reach back that far, or no slot was assigned.
 func (s *State) At(at int64) *State {
 	if s.Format < JournalFormat || at <= s.Journal.Since || s.Unassigned() == SlotCount && len(s.Journal.Past) == 0 {
 		return nil

@@ -10,7 +10,8 @@ import (
 // Placement maps keys to slots. It is immutable, and nil is the placement without rules.
 type Placement struct {
 	objects, exact, pins, splits layer
-	// hasExact is set for the slots that a key in the layer exact has without it. Other keys need no search of that layer.
+	// hasExact marks the slots that the keys of each RuleExact would have without that rule. For a key in any other slot, the search of
+	// the layer exact is skipped.
 	hasExact [SlotCount]bool
 	// residents holds, by slot, the complete or replaced rules whose keys are all in that slot.
 	residents map[int][]*Rule
@@ -195,7 +196,8 @@ func (e *prefixEntry) object(tag []byte) []byte {
 	return tag
 }
 
-// place returns home, the slot that the rule gives a key, unless the rule's job has left the key in its slot without the rule.
+// place returns a key's slot and the rule that determines it. That is home and r, unless r's job has yet to move the key. The key then
+// stays where a rule that r replaces has put it, or else at slot and by, its location without r.
 func (r *placedRule) place(db int, key []byte, home, slot int, by *Rule) (int, *Rule) {
 	if r.owners == nil {
 		return home, r.Rule
@@ -216,8 +218,8 @@ func (r *placedRule) excepts(slot, home int) bool {
 	return r.exceptsPair(GroupPair{r.owners[slot], r.owners[home]})
 }
 
-// Tag returns the text that a key shares with the keys that its application expects in the same slot: its HashTag, or under a rule
-// for objects, that up to the end of the ID.
+// Tag returns the text that a key shares with the keys that its application expects in the same slot. That is the key's HashTag,
+// truncated after the object's ID if a RuleObject matches it.
 func (p *Placement) Tag(db int, key []byte) []byte {
 	tag := HashTag(key)
 	if p != nil {

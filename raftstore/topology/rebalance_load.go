@@ -44,8 +44,9 @@ func (r *rebalance) setLoads(s *State, in RebalanceInput) error {
 // minHeavySlot is the size in bytes below which no slot is treated specially.
 const minHeavySlot = 1 << 20
 
-// keepHeavySlots fixes a group's largest slot if it has a quarter of the group's data. Migrating the others balances as well, whereas
-// a huge key needs extra memory on its target. A group of a lower weight may have to give that slot away.
+// keepHeavySlots keeps a group's largest slot from migrating if it holds at least a quarter of the group's data. Migrating the other
+// slots balances the groups just as well, whereas copying a huge key needs extra memory on the target. Groups with less than the highest
+// weight are exempt, because they may have to give that slot away.
 func (r *rebalance) keepHeavySlots() {
 	for g, weight := range r.weights {
 		heaviest, largest, total := 0, 0.0, 0.0

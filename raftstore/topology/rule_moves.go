@@ -23,7 +23,7 @@ func (s *State) slotsWithout(r Rule) (slots []int) {
 	return slotsIn([]SlotMove{{End: SlotCount - 1}})
 }
 
-// homes returns the slots that a rule's keys can have with it.
+// homes returns the slots that a rule's keys can have while the rule is in effect.
 func (r Rule) homes() []int {
 	if r.HasSlot() {
 		return []int{r.Slot}
@@ -36,8 +36,8 @@ func (s *State) PlacementWithout(r Rule) *Placement {
 	return s.compile(slices.DeleteFunc(withoutRule(s.Rules, r.Name), func(o Rule) bool { return !r.Overlaps(o) }))
 }
 
-// ruleRanges returns the moves that add a rule from the start. Their slots are the keys' slots without the rule. For a RuleObject, one
-// slot stands for all those of its group.
+// ruleRanges returns all moves that adding a rule needs, regardless of its job's progress. A move names the slots that the keys have
+// without the rule. For a RuleObject, the first slot of each group stands for all slots of that group.
 func (s *State) ruleRanges(r Rule) (moves []SlotMove) {
 	if r.Kind != RuleObject {
 		for _, i := range s.slotsWithout(r) {

@@ -76,7 +76,7 @@ func (r Rule) ServesTransactions() bool {
 // maxExactEntries is the maximum number of entries for rules of the kind RuleExact in the history. They can be frequent.
 const maxExactEntries = 25
 
-// makeRoomForExactEntry drops the oldest such entry if there are enough.
+// makeRoomForExactEntry drops the oldest history entry about a RuleExact if there are already maxExactEntries of them.
 func (s *State) makeRoomForExactEntry() {
 	s.makeRoomInHistory(maxExactEntries, func(what string) bool {
 		return strings.HasPrefix(what, "job to add automatic") && strings.Contains(what, ": keys [")

@@ -30,8 +30,8 @@ const (
 	SelectPrefix SelectorKind = 'p'
 )
 
-// Scope appends to dst the scope of a slot in a database: the keys of the rules in that slot, and those that have the same Tag as
-// one of the given keys, if that puts them there.
+// Scope appends to dst the selectors for the keys of a database that are certain to be in a slot: the keys that rules put there, and the
+// keys that share a Tag with one of the given keys, provided that this tag maps to the slot.
 func (p *Placement) Scope(dst Scope, db, slot int, keys [][]byte) Scope {
 	if home, whole := p.DatabaseSlot(db); whole {
 		return append(dst, Selector{Kind: SelectPrefix, Excludes: home != slot})
@@ -82,7 +82,7 @@ func (p *Placement) appendTag(dst Scope, db, slot int, tag []byte) Scope {
 		own.Excludes = hashSlot(tag) != slot
 		return append(dst, own)
 	}
-	if pin := p.pins.find(db, tag); pin != nil && pin.rule.owners == nil { // it is a resident
+	if pin := p.pins.find(db, tag); pin != nil && pin.rule.owners == nil { // appendResidents handles the keys of this rule
 		return dst
 	}
 	if home, _ := p.locate(db, tag, tag, false); home != slot {

@@ -35,7 +35,8 @@ type Sites struct {
 	// FormerQuorum is the number of their voters that could elect a leader.
 	Former       []Node `json:"former,omitempty"`
 	FormerQuorum int    `json:"former_quorum,omitempty"`
-	// Successor is the evidence that another site has taken over, or nil. Epochs up to Dismissed are no such evidence.
+	// Successor is the evidence that another site has taken over, or nil. Promotions with epochs up to Dismissed are ignored as
+	// evidence, because an operator has declared the site that made them lost.
 	Successor *Supersede `json:"successor,omitempty"`
 	Dismissed uint64     `json:"dismissed,omitempty"`
 }

@@ -21,7 +21,7 @@ type Demand struct {
 	Open bool `json:"open,omitempty"`
 	// Script is set for a script, which is likely to use undeclared keys of the same family.
 	Script bool `json:"script,omitempty"`
-	// Undeclared is set if it is known to.
+	// Undeclared is set if the script is known to use undeclared keys.
 	Undeclared bool `json:"undeclared,omitempty"`
 	// Splittable is set for a transaction that could run separately on each group.
 	Splittable bool `json:"splittable,omitempty"`
@@ -67,7 +67,8 @@ func (r Reach) join(other Reach, keys []topology.KeyPrefix) Reach {
 	return all
 }
 
-// ownsTag reports whether a hash tag is within the reach, or is spelled out in it. Otherwise the keys of others may have that tag.
+// ownsTag reports whether a hash tag starts with one of the reach's prefixes, or appears in braces within one. Any other tag may also
+// occur in the keys of other users.
 func (r Reach) ownsTag(tag []byte) bool {
 	return r.includes(string(tag)) || slices.ContainsFunc(r, func(own string) bool { return strings.Contains(own, "{"+string(tag)+"}") })
 }

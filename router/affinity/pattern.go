@@ -75,7 +75,8 @@ type Object struct {
 	Evidence int `json:"evidence"`
 }
 
-// The values of Object.Evidence, unless the object itself is one of the keys.
+// The values of Object.Evidence for an object that is identified by the last ID that its keys share, by an earlier ID, or by a plain
+// name. The innermost object needs no evidence if its prefix and ID are themselves one of the keys, such as user:7.
 const (
 	innerIDEvidence = 1
 	outerIDEvidence = 2
@@ -188,8 +189,8 @@ func variationPoints(name string) (points []int) {
 	return points
 }
 
-// repeatedPrefix returns the longest part of a prefix that the requests behind the automatic rules have repeated with other IDs
-// or names. It returns p if there is none.
+// repeatedPrefix shortens p to the part before an ID or name, if enough requests that differ from p in that segment already have
+// automatic rules. For example, cart:3 becomes cart: after rules for cart:1 and cart:2. It returns the longest such prefix, or else p.
 func repeatedPrefix(rules []topology.Rule, p topology.KeyPrefix) topology.KeyPrefix {
 	name := strings.TrimSuffix(p.Prefix, topology.Exact)
 	for _, at := range variationPoints(name) {

@@ -9,7 +9,8 @@ import (
 
 // This file plans one rule of each kind. A method returns nil if that kind cannot serve the demand.
 
-// objectOption returns the rule for the outermost object that has enough evidence.
+// objectOption returns a RuleObject for the outermost of the demand's objects for which enough similar objects already have rules; see
+// Object.Evidence.
 func (pl planning) objectOption() *Option {
 	if len(pl.Objects) == 0 || pl.state.Format < topology.RuleKindsFormat || pl.hasRuleAboveObjects() {
 		return nil
@@ -176,10 +177,10 @@ func (pl planning) prefixOption(want, family []topology.KeyPrefix) *Option {
 	return &Option{Err: errApart}
 }
 
-// withinReach returns the part of some prefixes that the user may access, or nil if that lacks keys of the demand.
+// withinReach narrows prefixes to what the user may access. It returns nil if the result would not cover all keys of the demand.
 func (pl planning) withinReach(prefixes []topology.KeyPrefix) []topology.KeyPrefix {
 	within := pl.Reach.clip(prefixes)
-	if pl.mayBeNarrow() && !coversAll(within, pl.Keys) { // the user has passed the check for these
+	if pl.mayBeNarrow() && !coversAll(within, pl.Keys) { // the request has passed the ACL check for pl.Keys
 		return minimal(append(within, pl.Keys...))
 	}
 	if !coversAll(within, pl.Keys) {

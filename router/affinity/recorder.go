@@ -69,8 +69,9 @@ func (r *Recorder) Observe(u Use) {
 }
 
 // ObserveWithin is like Observe for a use that works without a rule, because one group owns all slots or the transaction is split. With
-// colocate auto, it records what the automatic rules for a second group must cover: nothing for keys that a rule for exact keys can serve
-// later, and otherwise the prefixes within the reach of the user, which may be nil, or that they exceed it.
+// colocate auto, it records only what automatic rules must cover before the cluster gets a second group, and so skips keys that a
+// RuleExact can serve later. It narrows the recorded prefixes to those that the user may access if these cover the use, and records the
+// user's Reach with them. user may be nil.
 func (r *Recorder) ObserveWithin(u Use, user *acl.User) {
 	v := r.view.Load()
 	if !v.state.AutoRules() {

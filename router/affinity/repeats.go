@@ -14,7 +14,7 @@ const maxCounted = 4096
 
 var repeatSeed = maphash.MakeSeed()
 
-// repeats counts with how many different keys each kind of request has run on a node. It is safe for concurrent use.
+// repeats counts, for each kind of request, the distinct sets of keys that it has used on this node. It is safe for concurrent use.
 type repeats struct {
 	// recent holds the digests of recent key sets, so that a request that repeats the same keys takes no lock.
 	recent [1024]atomic.Uint64
@@ -23,8 +23,8 @@ type repeats struct {
 	counts map[string]int
 }
 
-// entry returns what the automatic rules must cover for a use, whose entry in a Record would be wide. needed is false as long as a few
-// rules for exact keys would serve such requests.
+// entry returns the prefixes that automatic rules must cover for a use. The parameter wide is the more general entry that Observe would
+// record. needed is false as long as a few rules for exact keys would serve such requests.
 func (r *repeats) entry(u Use, wide topology.Affinity) (_ topology.Affinity, needed bool) {
 	tight := topology.Affinity{Kind: u.Kind, Keys: familyOfKeys(u), Scripts: wide.Scripts}
 	var digest uint64

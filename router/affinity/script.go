@@ -36,8 +36,8 @@ func (r *Request) AppendScope(dst topology.Scope, p *topology.Placement, db int)
 	return appendScope(dst, p, [2]int{r.DB, db}, names)
 }
 
-// appendScope appends the scope in the second of two databases of a script that has declared keys in the first. The keys can be in
-// several slots only while one group owns all.
+// appendScope appends the keys that a script may use in database dbs[1], given the keys that it has declared in database dbs[0]. The
+// declared keys can be in several slots only while one group owns all slots.
 func appendScope(dst topology.Scope, p *topology.Placement, dbs [2]int, declared [][]byte) topology.Scope {
 	if slot, whole := p.DatabaseSlot(dbs[0]); whole {
 		return p.Scope(dst, dbs[1], slot, declared)
@@ -66,7 +66,7 @@ type ScriptRun struct {
 	strayed, lists bool
 	// ruled holds an undeclared key that is in a declared slot only because of a rule.
 	ruled []Key
-	// Included lists the names that the script has used within its scope, if it is not nil.
+	// Included collects the keys that the script has used within its scope. The caller enables this by setting it to a non-nil slice.
 	Included [][]byte
 }
 

@@ -25,7 +25,7 @@ type Suggestion struct {
 	// Split holds the arguments of an alternative to the Commands, if there is one. It lets the transactions on these keys run without
 	// atomicity.
 	Split []string
-	// Checked is set if the scripts get an error instead, because of script-keys check.
+	// Checked is set if script-keys is check, so that the Scripts fail with an error instead of misbehaving.
 	Checked bool
 
 	keys []topology.KeyPrefix
@@ -156,7 +156,8 @@ func (s *Suggestion) explain(state *topology.State, record Record, taken map[str
 	}
 }
 
-// foreseen returns the traffic that works only until it has used up its rules for exact keys.
+// foreseen returns the traffic that works now but will fail later: it gets rules for exact keys, whose number is limited, and the prefix
+// rule that would replace them is refused.
 func foreseen(state *topology.State) (record Record) {
 	for _, r := range state.Rules {
 		if r.Auto != nil && r.Auto.Obstacle != "" {

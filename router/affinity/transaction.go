@@ -13,9 +13,11 @@ import (
 // no WATCH, and either only reads, or only sets expiring strings, changes TTLs and deletes keys.
 type Transaction struct {
 	keys []Key
-	// reads and caches are set by the two kinds of commands that a batch can have, and other by all others.
+	// reads is set by a read-only command, and caches by one that sets a string, changes a TTL or deletes a key. other is set by WATCH
+	// and by any command that a batch cannot contain.
 	reads, caches, other bool
-	// permanent holds the strings that have been set without a TTL, and have not got one since. The value is true after SET.
+	// permanent holds the strings that have been set without a TTL, and have not got one since. The value is true for SET, and false for
+	// MSET.
 	permanent map[permanentKey]bool
 }
 
@@ -67,12 +69,13 @@ func isExpiryOption(arg []byte) bool {
 // MayBeBatch reports whether the transaction is a batch, or would be one if its strings got a TTL.
 func (t *Transaction) MayBeBatch() bool { return !t.other && !(t.reads && t.caches) }
 
-// Use returns the observation.
+// Use returns the transaction's keys and kind, for a Recorder or a Demand.
 func (t *Transaction) Use() Use {
 	return t.useAs(t.MayBeBatch() && (t.reads || t.caches) && len(t.permanent) == 0)
 }
 
-// UseIfSplit returns the observation for the setting transactions split. It is a batch unless it probably needs atomicity.
+// UseIfSplit is like Use under the setting transactions split. It classifies more transactions as batches: also those that mix reads
+// with the writes of a batch, or that use MSET without a TTL.
 func (t *Transaction) UseIfSplit() Use {
 	return t.useAs(!t.other && !slices.Contains(slices.Collect(maps.Values(t.permanent)), true))
 }

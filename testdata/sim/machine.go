@@ -61,7 +61,7 @@ type machine struct {
 
 type nodeProcess struct {
 	*network.Process
-	// leased is when it first had a lease.
+	// leased is when the process first had a lease.
 	leased time.Time
 	stop   context.CancelFunc
 	killed atomic.Bool
@@ -72,7 +72,7 @@ type server struct {
 	*model.Server
 	m   *machine
 	pid int
-	// dark is set when it has lost power, and wiped when its files are lost.
+	// dark is set once the server's machine has lost power, and wiped once the server's files are lost.
 	dark, wiped bool
 	// release unlocks the directory of a managed server, and reports its exit.
 	release func()

@@ -173,8 +173,8 @@ func (v *server) inspects(s *topology.State) bool {
 	return v.cfg.Inspect != nil && s.Format >= topology.JournalFormat
 }
 
-// startsWithoutData reports whether a server whose files are missing is started as a damaged copy, rather than replaced. That restores
-// them from the journal, and ends its replicas' wait for a master that may have newer data.
+// startsWithoutData reports whether a server whose files are missing is started as a damaged copy, rather than replaced. Starting it
+// restores the files from the journal if possible. If it is a master, its group also stops waiting for it to return with newer data.
 func (v *server) startsWithoutData(s *topology.State, current bool, m topology.ManagedServer) bool {
 	g := s.Groups[m.Group]
 	isAwaited := current && g.Master == m.Addr && len(g.Local().Servers) > 1
@@ -197,7 +197,8 @@ func (v *server) inspect(s *topology.State, m topology.ManagedServer, release Re
 			tail.Damage = fmt.Sprintf("it may lose hash fields with a TTL, because its AOF cannot be amended: %.80v", err)
 		}
 	}
-	if release.HasTimestamps() && v.dir.read(manifestFile) != "" { // Inspect has trimmed a torn end, so another one is damage
+	// Inspect has already trimmed any incomplete last command, so if the server still finds one, the file is damaged.
+	if release.HasTimestamps() && v.dir.read(manifestFile) != "" {
 		conf += "aof-load-truncated no\n"
 	}
 	// Repaired files look intact, so remember the damage until the server has been written to.

@@ -58,7 +58,8 @@ type Config struct {
 	// Inspect checks and repairs the files of a server that is about to start, and describes their end. It reads them completely if
 	// thorough is set. Preserve links a server's files into the journal. Both may be nil.
 	Inspect func(m topology.ManagedServer, thorough bool) (position.Tail, error)
-	// Amend then changes the files that a release would misread, and Journaled reports whether Inspect can restore all of a server's files.
+	// Amend is called after Inspect, and corrects the files that the given Redis release would load wrongly. Journaled reports whether
+	// Inspect can restore all of a server's files from the journal.
 	Amend     func(m topology.ManagedServer, r Release) error
 	Journaled func(id string) bool
 	Preserve  func(topology.ManagedServer)
@@ -87,7 +88,7 @@ type Report struct {
 	// DiskFull is set if the node's servers cannot persist data or finish a full sync for lack of disk space.
 	DiskFull bool `json:"disk_full,omitempty"`
 	Disk     Disk `json:"disk,omitzero"`
-	// Findings were made when the node started.
+	// Findings lists the host's settings that do not suit Redis, as of the node's start.
 	Findings []Finding `json:"findings,omitempty"`
 	// Servers is keyed by ID. A server is absent until it has been checked.
 	Servers map[string]Status `json:"servers,omitempty"`
@@ -122,7 +123,7 @@ type Status struct {
 	// refused a setting.
 	Revision uint64 `json:"revision,omitempty"`
 	Rejected string `json:"rejected,omitempty"`
-	// Symptoms lacks DiskFull, which is in the Report.
+	// Symptoms holds the signs of trouble that the node has seen in this server. Its DiskFull is never set; see Report.DiskFull.
 	Symptoms probe.Reported `json:"symptoms,omitzero"`
 }
 

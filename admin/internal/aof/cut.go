@@ -10,23 +10,23 @@ import (
 // skew is how far the clocks in two markers may disagree, in milliseconds.
 const skew = 5000
 
-// Cut is the place in a Log at which a group had its state of some time.
+// Cut is the position up to which a Log must be replayed to get a group's data as it was at a requested time.
 type Cut struct {
 	Place
 	// Progress orders the cuts of a group's servers.
 	Progress position.Progress `json:"progress"`
 	// Confirmed means that a later heartbeat or marker follows, so that the server has received everything before the time.
 	Confirmed bool `json:"confirmed"`
-	// Promoted means that this heartbeat came from another master than the one before the cut.
+	// Promoted means that the first heartbeat after the cut came from a different master than the last one before it.
 	Promoted bool `json:"promoted"`
 	// Second is the last timestamp annotation that was read.
 	Second int64 `json:"second"`
 }
 
-// Cut finds the state at a time in Unix milliseconds, between two transactions. It lies after the heartbeats and markers of earlier
-// times and before the others, so a replica's lag does not matter. Between those, the server's own timestamps decide. A flush or
-// rewind whose marker has exactly this time is the first thing that the cut excludes. The log's first files, up to the index
-// before, must start before the time.
+// Cut returns the position that corresponds to the time at, in Unix milliseconds. The position is never inside a transaction. It follows
+// all heartbeats and markers with earlier times and precedes all others, so a replica's lag does not affect it. Between two heartbeats
+// or markers, the server's own timestamp annotations decide. If the marker of a flush or rewind has exactly the time at, the position is
+// just before that flush or rewind. The files l.Paths[:before] must all start before at.
 func (l Log) Cut(ctx context.Context, at int64, before int) Cut {
 	from, _ := Log{l.Paths[:before], l.Label}.Find(ctx, func(h *position.Heartbeat) bool { return h.At < at-skew })
 	c := cutter{log: l, at: at, boundary: Cut{Place: from}}

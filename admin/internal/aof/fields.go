@@ -17,11 +17,12 @@ import (
 type Replay int
 
 const (
-	// Faithful needs nothing.
+	// Faithful means that the server loads field TTLs correctly without any correction.
 	Faithful Replay = iota
-	// RevivesFields needs a distant expiry time before each HPERSIST.
+	// RevivesFields means that each HPERSIST must be preceded by a command that gives its fields a distant expiry time.
 	RevivesFields
-	// AccessesExpired also accepts a command that makes it ignore TTLs. It exists since Redis 8.4.
+	// AccessesExpired is like RevivesFields, and also makes the server ignore TTLs while it loads the file, with DEBUG
+	// SET-ALLOW-ACCESS-EXPIRED. It applies from Redis 8.4 on.
 	AccessesExpired
 )
 
@@ -53,8 +54,8 @@ func (r Replay) Misreads(paths []string) (found bool) {
 	return found
 }
 
-// Amend writes the commands in the first length bytes of a file, with those that make the server load them correctly. Its output is
-// also a valid input.
+// Amend copies the commands in the first length bytes of a file, and inserts the corrections that the server needs to load them.
+// Amending the output again does not duplicate the corrections.
 func (r Replay) Amend(to io.Writer, path string, length int64) error {
 	w, second, revived := bufio.NewWriter(to), int64(0), false
 	allow := func(value string) {

@@ -70,9 +70,9 @@ type files struct {
 	// names is nil if the manifest is unusable, and unlisted is then the reason.
 	names    []string
 	unlisted error
-	// restored means that all files were missing, so that the journal's may be outdated.
+	// restored means that all files were missing and were restored from the journal, so they may lack the latest writes.
 	restored bool
-	// segment is the directory of the files' segment, or "". Its record has the sizes in sealed.
+	// segment is the directory of the journal segment that links these files, or "". sealed is that segment's Segment.Sealed.
 	segment string
 	sealed  []int64
 	// earlier holds the paths of the files with the commands that the base file includes.
@@ -244,7 +244,7 @@ func (f *files) log() aof.Log {
 	return log
 }
 
-// reached returns the last point that damaged files still show.
+// reached returns the last heartbeat that can be read from damaged files, and the number of readable writes after it.
 func (f *files) reached() position.Progress {
 	log := f.log()
 	from, found := log.Find(context.Background(), func(*position.Heartbeat) bool { return true })

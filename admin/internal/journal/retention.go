@@ -176,8 +176,8 @@ func (s *Store) Prune(now time.Time) {
 	s.status.Store(s.Survey(now))
 }
 
-// releaseIfShort unlinks the files that the servers are using if the disk could not hold them after a rewrite, since nothing deletes
-// them while the node is stopped.
+// releaseIfShort removes the journal's links to the servers' current files if disk space is short. A stopped node prunes nothing, so
+// after an AOF rewrite these links would keep the old files on the disk in addition to the new ones.
 func (s *Store) releaseIfShort() {
 	_ = s.remove(func() (victims []*entry) {
 		p := s.spaceLocked(time.Now())

@@ -157,7 +157,8 @@ func (s *Store) captureLocked(m topology.ManagedServer) (*entry, error) {
 	return e, nil
 }
 
-// shares reports whether the entry's files are the same as those of equal name in a server's directory. Only the latter may be missing.
+// shares reports whether the entry's files are hard links to the named files in a server's directory. It ignores names that the entry
+// does not list, and files that the server's directory lacks.
 func (e *entry) shares(dir string, names []string) bool {
 	return !slices.ContainsFunc(names, func(name string) bool {
 		ours, unlinked := os.Stat(filepath.Join(e.dir, name))

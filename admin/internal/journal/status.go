@@ -105,7 +105,8 @@ func (s *Store) Survey(now time.Time) *Status {
 	return st
 }
 
-// unprunedLocked returns the oldest of a server's segments after which none has been deleted, and the size of all of those.
+// unprunedLocked walks back from a server's live segment until a segment is missing. It returns the oldest segment that it has reached,
+// and the total size from that segment to the live one.
 func (s *Store) unprunedLocked(server string) (first *entry, bytes int64) {
 	numbered := map[int]*entry{}
 	for _, e := range s.entries {

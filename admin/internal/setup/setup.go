@@ -44,7 +44,8 @@ func Init(ctx context.Context, r Request) (Result, error) {
 		return Result{}, err
 	}
 	if !m.hasNode {
-		// A failed attempt leaves the permit in the data directory. Without it, that directory has been lost.
+		// A failed codis init leaves the bootstrap permit in the data directory, and may be repeated. A configured node without a permit
+		// has been a member and has lost its directory, so it must not create another cluster.
 		if _, err := os.Stat(config.Config{Dir: m.stored("dir")}.BootstrapPermit()); m.stored("join") != "" || m.stored("id") != "" && err != nil {
 			return Result{}, fmt.Errorf("%s belongs to an existing cluster, so nothing was changed; run codis join with a token from a member, "+
 				"or delete that file and admin-password beside it to create another cluster", m.path)

@@ -78,7 +78,8 @@ func (c *collector) usedShare(group int) float64 {
 	return float64(h.Counted) / float64(h.MaxMemory)
 }
 
-// outgrown warns if a group is short of memory because of its rules, the largest first, while another has room.
+// outgrown warns if a group is short of memory because of its rules while another group has room, and reports whether it has warned.
+// rules must be sorted by size, largest first.
 func (c *collector) outgrown(group int, rules []topology.Rule) bool {
 	h, least := c.Servers[c.State.Groups[group].Master], 1.0
 	for other := range c.Skew.Rules {

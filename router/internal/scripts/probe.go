@@ -146,7 +146,7 @@ const (
 	CompilesOnValkey Compiled = ":3\r\n"
 )
 
-// alias returns the second name of the API, which is a repetition on Redis.
+// alias returns the other global name of the Lua API: "server" on Valkey. Redis has no other name, so there it returns "redis".
 func (c Compiled) alias() string {
 	if c == CompilesOnValkey {
 		return "server"

@@ -27,7 +27,7 @@ const (
 	whileLoading
 )
 
-// commands has no function for the commands that Redis 7.0 lacks too.
+// commands holds the commands that the model knows. An entry without a function is a command that Redis 7.0 does not have either.
 var commands map[string]command
 
 func init() {
