@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	"codis/admin/internal/operation"
@@ -123,11 +124,29 @@ func spreadRest(s *topology.State, group int, load topology.GroupLoad) {
 	}
 }
 
-// relievesBusiest reports whether a plan lowers the highest load of any group by 5%. Less could be sampling error.
-func relievesBusiest(shares []Share) bool {
-	var now, then int64
-	for _, s := range shares {
-		now, then = max(now, *s.LoadNow), max(then, *s.LoadThen)
+// worthwhileMoves chooses between no moves, moving only busy slots, and the full plan. A larger plan must lower the highest load of any
+// group by 5%, because less could be sampling error, and may take most of a group's keys.
+func worthwhileMoves(s *topology.State, in topology.RebalanceInput, full []topology.SlotMove) (chosen []topology.SlotMove) {
+	var total int64
+	for _, load := range in.Load {
+		total += load.Keys
 	}
-	return then*100 <= now*95
+	busy := topology.RebalanceInput{By: in.By, Load: map[int]topology.GroupLoad{}}
+	for id, load := range in.Load {
+		busy.Load[id] = topology.GroupLoad{Slots: maps.Clone(load.Slots)}
+		maps.DeleteFunc(busy.Load[id].Slots, func(_ int, one topology.SlotLoad) bool { return one.Keys <= busySlot*total/topology.SlotCount })
+	}
+	few, _ := topology.PlanRebalance(s, busy) // the full plan has passed the same checks
+	highest := func(moves []topology.SlotMove) (load int64) {
+		for _, share := range sharesOf(s, moves, in) {
+			load = max(load, *share.LoadThen)
+		}
+		return load
+	}
+	for _, moves := range [][]topology.SlotMove{few, full} {
+		if highest(moves)*100 <= highest(chosen)*95 {
+			chosen = moves
+		}
+	}
+	return chosen
 }

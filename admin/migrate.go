@@ -227,8 +227,8 @@ func (o *Ops) rebalance(ctx context.Context, who Caller, r Rebalance) (Moved, er
 	if err != nil {
 		return Moved{}, err
 	}
-	if in.By == topology.ByLoad && len(r.Weights) == 0 && !relievesBusiest(sharesOf(state, moves, in)) {
-		moves = nil
+	if in.By == topology.ByLoad && len(r.Weights) == 0 {
+		moves = worthwhileMoves(state, in, moves)
 	}
 	for _, id := range sortedKeys(r.Weights) {
 		if n, job := state.Bringing(id); n > 0 && r.Weights[id] == 0 {

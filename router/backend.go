@@ -126,7 +126,7 @@ func (b *backend) push(q *request) {
 	}
 	if b.fifo.push(q); b.fifo.len() > minPipeline {
 		if s := q.sender(); s != nil && s.pending > minPipeline {
-			s.checkShare(b)
+			s.checkShare(b, q.whole().command)
 		}
 	}
 }
@@ -134,8 +134,9 @@ func (b *backend) push(q *request) {
 // send queues one command for this connection.
 func (b *backend) send(q *request, raw []byte) {
 	b.push(q)
-	if len(raw) >= largeRequest/2 { // see isLarge
-		b.sentLarge = true
+	if len(raw) >= directWrite {
+		b.sentLarge = b.sentLarge || len(raw) >= largeRequest/2 // see isLarge
+		b.window.largestValue = max(b.window.largestValue, len(raw)/int(1+q.also))
 	}
 	if b.out == nil && len(raw) > buffer.MaxPooled {
 		b.out = b.l.pool.Hold(raw)

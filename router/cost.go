@@ -43,6 +43,8 @@ type cost struct {
 	wait int64
 	// deepUntil is the time until which the session's pipeline may exceed firstDepth.
 	deepUntil int64
+	// commands has a bit for each command that the session has pipelined. Another command needs a new measurement.
+	commands uint64
 	// resumeAt is the number of pending requests at which pauseShare ends.
 	resumeAt int
 }
@@ -56,9 +58,9 @@ type timing struct {
 	missing int
 	// micros is the sum of the second timestamps minus the sum of the first ones.
 	micros int64
-	// deep is set if the request was far into a pipeline.
-	deep   bool
-	failed bool
+	// commands is the session's cost.commands if the request was far into a pipeline, and otherwise 0.
+	commands uint64
+	failed   bool
 }
 
 var timeFrame = resp.AppendCommandStrings(nil, "TIME")
@@ -77,7 +79,9 @@ func (s *session) dispatchTimed(args [][]byte, frame []byte) (taken bool) {
 		return taken
 	}
 	s.used.ServerNanos = max(spent, s.reported.ServerNanos) // the measurement replaces the estimate that newRequest has added
-	t.failed = !taken
+	if t.failed = !taken; s.pending > firstDepth/2 {
+		t.commands = s.cost.commands
+	}
 	s.cost.wait *= int64(len(t.backends))
 	for _, b := range t.backends {
 		if b.timing = false; b.state != backendClosed {
@@ -99,7 +103,7 @@ func (b *backend) startTiming(q *request) {
 	l := b.l
 	if !b.timing && b.canTime() {
 		if l.timing == nil {
-			l.timing = &timing{s: l.timed, deep: l.timed.pending >= firstDepth/2}
+			l.timing = &timing{s: l.timed}
 		}
 		b.timing, l.timing.backends = true, append(l.timing.backends, b)
 		l.timing.send(b, -1).timed = false
@@ -145,7 +149,7 @@ func (t *timing) finish(limit int64) {
 	}
 	s.cost.nanos += (nanos - s.cost.nanos) / costSamples
 	s.cost.wait = min(s.cost.wait, 2*timedEvery/s.cost.nanos*int64(len(t.backends)))
-	if t.deep {
+	if t.commands != 0 && t.commands == s.cost.commands {
 		s.cost.deepUntil = s.l.now + depthValid
 	}
 }
@@ -165,7 +169,10 @@ func parseTime(reply []byte) (micros int64, ok bool) {
 }
 
 // checkShare pauses a session that has queued its share of work on a connection, until half of its requests have completed.
-func (s *session) checkShare(b *backend) {
+func (s *session) checkShare(b *backend, command uint16) {
+	if bit := uint64(1) << (command % 64); s.cost.commands&bit == 0 {
+		s.cost.commands, s.cost.deepUntil = s.cost.commands|bit, 0
+	}
 	depth := min(s.pending, b.fifo.len()) // at least the number of the session's requests on b
 	full := int64(depth)*s.cost.nanos >= min(max(fairWork, fairTrips*b.srv.roundTrip), maxFairWork)
 	if s.l.now >= s.cost.deepUntil && depth >= firstDepth-costSamples && b.canTime() {

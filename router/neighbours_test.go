@@ -44,11 +44,9 @@ func TestSlowPipelineLeavesRoomForOthers(t *testing.T) {
 	r := newProbedRouter(t, server, Health{})
 	bully, victim := dialWire(t, r), dialWire(t, r)
 	sha := resptest.Parse(t, bully.do("SCRIPT", "LOAD", spinScript)).Text()
-	for range 200 { // cheap requests must earn the client no credit
-		bully.do("SET", "n", "0")
-	}
-	const calls = 3000
-	bully.send(repeated(calls, "EVALSHA", sha, "1", "n", "200"))
+	const cheap, calls = 5000, 3000
+	bully.send(repeated(cheap, "SET", "n", "0") + repeated(calls, "EVALSHA", sha, "1", "n", "200")) // cheap requests must earn no credit
+	bully.skip(cheap)
 	for victim.do("GET", "n") != resptest.Bulk(strconv.Itoa(calls)) {
 		v, err := r.snapshot(t.Context())
 		if queued := v.Servers[server.Addr].Inflight; err != nil || queued > 450 { // including the TIME commands
@@ -70,8 +68,9 @@ func TestBufferedRepliesEvictNothing(t *testing.T) {
 	}{
 		"new clients":                  {repeated(16, "GET", "k0"), 16, 0},
 		"clients that had small reads": {repeated(16, "GET", "k0"), 16, 60},
+		"after small values":           {repeated(100, "GET", "small") + repeated(16, "GET", "k0"), 116, 0},
 		"MGET":                         {repeated(2, "MGET", "k0", "k1", "k2", "k3", "k4", "k5", "k6", "k7"), 2, 0},
-		"transactions":                 {repeated(1, "MULTI") + repeated(8, "GET", "k0") + repeated(1, "EXEC"), 10, 0},
+		"transactions":                 {repeated(1, "MULTI") + repeated(16, "GET", "k0") + repeated(1, "EXEC"), 18, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server := resptest.StartRedis(t, "--maxmemory", fmt.Sprint(maxMemory), "--maxmemory-policy", "allkeys-lru")
@@ -84,7 +83,7 @@ func TestBufferedRepliesEvictNothing(t *testing.T) {
 				}
 				clients = append(clients, w)
 			}
-			for i := range 70 {
+			for i := range 60 {
 				clients[0].wantReply("+OK\r\n", "SET", fmt.Sprint("k", i), value)
 			}
 			server.Pause(t) // so that all requests arrive together
@@ -97,7 +96,7 @@ func TestBufferedRepliesEvictNothing(t *testing.T) {
 					t.Fatal("the value is missing")
 				}
 			}
-			clients[0].wantReply(":70\r\n", "DBSIZE")
+			clients[0].wantReply(":60\r\n", "DBSIZE")
 		})
 	}
 }
@@ -241,6 +240,12 @@ func TestConnectionLimitMakesTheNextOneWait(t *testing.T) {
 	awaitThrottled(func(s *session) { s.quota.since -= int64(seatWait) })
 	third.wantNextPart("user-max-connections")
 	third.wantClosed()
+
+	impatient := dialWire(t, r) // its request must never run
+	impatient.send(repeated(1, "INCR", "n"))
+	awaitThrottled(func(s *session) { s.quota.since += int64(time.Hour) })
+	impatient.conn.Close()
+	resptest.WaitFor(t, "the connection to be dropped", func() bool { return r.clients.Load() == 2 })
 	second.wantReply("+OK\r\n", "QUIT")
 	dialWire(t, r).wantReply(":4\r\n", "INCR", "n")
 }

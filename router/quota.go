@@ -100,7 +100,12 @@ func (l *loop) scheduleQuotas() {
 // serveQuotas resumes the sessions that their users' limits permit, oldest first.
 func (l *loop) serveQuotas() {
 	for user, line := range l.throttled {
-		line = slices.DeleteFunc(line, func(s *session) bool { return s.pause&pauseClosing != 0 })
+		line = slices.DeleteFunc(line, func(s *session) bool {
+			if s.ended && !l.closer.draining { // the client has given up, so a late request could overwrite newer data or consume a job
+				s.close()
+			}
+			return s.pause&pauseClosing != 0
+		})
 		granted := 0
 		if user != nil && len(line) > 0 && line[0].quota.rate > 0 {
 			granted = user.Take(len(line)*maxPipeline, line[0].quota.rate, l.now)

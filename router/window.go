@@ -14,6 +14,7 @@ const (
 //
 // A reply's size is known only afterwards, so there are two limits. The expected sizes must fit the budget. In case they are wrong,
 // the number of values being read starts low, and doubles with each round trip for as long as requests wait, as in TCP's slow start.
+// It grows only as far as twice the budget would hold values of the largest recent size.
 type window struct {
 	// admitted is the number of requests at the head of backend.fifo that may be sent. The last unwritten of them are still in backend.out.
 	admitted, unwritten int
@@ -27,6 +28,8 @@ type window struct {
 	peak int
 	// mean is a moving average of the reply sizes, and largest a slowly decaying maximum.
 	mean, largest int
+	// largestValue is the size of the largest value that was written or read. It halves in about a minute.
+	largestValue int
 }
 
 // replyBudget returns the size of the replies that the server may buffer for this connection, or 0 for no limit.
@@ -51,6 +54,9 @@ func (b *backend) admit() bool {
 		return true
 	}
 	least, maxValues := max(w.mean, 1), 1+budget/firstReply+w.extra
+	if w.largestValue > 0 {
+		maxValues = min(maxValues, 1+2*budget/min(w.largestValue, firstReply))
+	}
 	if b.srv.health.OutputLimit > 0 {
 		least = max(w.largest, usualReply)
 	}
@@ -78,6 +84,9 @@ func (b *backend) pop(size int) *request {
 		w.bytes, w.values = w.bytes-int(q.expected), w.values-int(q.values)
 		w.mean += (size - w.mean) >> 3
 		w.largest = max(size, w.largest-w.largest>>10)
+		if size >= directWrite && q.values > 0 {
+			w.largestValue = max(w.largestValue, size/int(q.values))
+		}
 		if q.expected = 0; w.admitted < b.fifo.len() {
 			w.extra = min(w.extra+int(q.values), 2*w.peak)
 			b.markDirty()
@@ -87,7 +96,10 @@ func (b *backend) pop(size int) *request {
 }
 
 // tick takes back the growth that the connection no longer uses.
-func (w *window) tick() { w.extra, w.peak = min(w.extra, w.peak), w.values }
+func (w *window) tick() {
+	w.extra, w.peak = min(w.extra, w.peak), w.values
+	w.largestValue = w.largestValue * 1023 / 1024
+}
 
 // writeAdmitted writes the admitted requests, and leaves the others in b.out.
 func (b *backend) writeAdmitted() {

@@ -36,9 +36,25 @@ type gatedConn struct {
 	ctx          context.Context
 	turns, later chan struct{}
 	holds        bool
+	// hello is the unread rest of the client's first message. crypto/tls reads it in pieces, which should not queue separately.
+	hello []byte
 }
 
-func (c *gatedConn) Read(b []byte) (int, error) {
+func (c *gatedConn) Read(b []byte) (n int, err error) {
+	if len(c.hello) == 0 && c.turns == c.later {
+		return c.readAndWait(b)
+	}
+	if len(c.hello) == 0 {
+		c.hello = make([]byte, 4<<10)
+		n, err = c.readAndWait(c.hello)
+		c.hello = c.hello[:n]
+	}
+	n = copy(b, c.hello)
+	c.hello = c.hello[n:]
+	return n, err
+}
+
+func (c *gatedConn) readAndWait(b []byte) (int, error) {
 	c.release()
 	n, err := c.Conn.Read(b)
 	if err != nil {

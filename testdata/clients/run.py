@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 import time
+import traceback
 from contextlib import closing
 from pathlib import Path
 
@@ -135,7 +136,7 @@ def main():
                 os.environ["ADDR"] = cluster.addr
                 print("    ok:", test(cluster, command, *options))
         except (AssertionError, subprocess.CalledProcessError) as error:
-            print("    FAILED:", error)
+            print(f"    FAILED in {traceback.extract_tb(error.__traceback__)[:2][-1].line}:", error)
             failed.append(name)
     return f"failed: {' '.join(failed)}" if failed else 0
 

@@ -100,7 +100,7 @@ func (g *Log) Investigate(ctx context.Context, addr string, server *resp.Client,
 		case !ok || g.known[addr].entries[key] || ended.Before(q.oldest.Add(-2*time.Second)):
 		case logged.name == own:
 			done[key] = g.blameLocked(q, logged) // otherwise its reply may still be on the way
-		case strings.HasPrefix(logged.client, "?"): // a command within a script, which has its own entry
+		case logged.client == "" || logged.client[0] == '?': // a command within a script, which has its own entry
 		case !byNode: // the arguments of other clients' commands may be secrets
 			g.addLocked(Entry{At: ended.Add(-logged.ran), Args: logged.args[:1], Server: logged.ran, Ran: logged.ran, Addr: addr, Client: logged.client, Name: logged.name})
 		}

@@ -15,7 +15,7 @@ export const requests = {
     withData(["requests"], ({ commands, keys, slow, cache, blockers, users, clients, prefixes, slots }) => (commands.length + keys.length + slow.length + blockers.length === 0
       ? empty({ name: "requests", title: "No recent requests", text: "Commands, hot keys and slow requests are shown here." })
       : [
-        blockers.length > 0 && list({ title: "Requests that blocked a server", id: "blockers", note: "Last hour, longest first. All other requests to that server had to wait.", rows: blockers, columns: [
+        blockers.length > 0 && list({ title: "Requests that blocked a server", id: "blockers", note: "Last hour, longest first. All other requests to that server had to wait.", rows: blockers, few: 3, columns: [
           { label: "Time", cell: (b) => when(b.at) },
           { label: "Request", wide: true, cell: (b) => h("code", {}, b.args.join(" ")) },
           { label: "Blocked for", numeric: true, cell: (b) => micros(b.ran_us) },
@@ -74,9 +74,7 @@ const loadColumns = [
 const cached = ({ keys, reads_per_second: reads, changes_per_second: changes }) => (keys === 0 ? ""
   : ` Node caches serve ${rate(reads)} reads per second from ${plural(keys, "key")}, with ${rate(changes)} changes per second.`);
 
-const few = 10;
-
-function list({ title, id, note, rows, row, columns }) {
+function list({ title, id, note, rows, row, columns, few = 10 }) {
   const part = (some) => table({ caption: title, rows: some, id: row, columns });
   const more = rows.slice(few);
   return card({ title, id, note }, rows.length === 0 ? h("p", { class: "note" }, "None") : part(rows.slice(0, few)),
