@@ -60,7 +60,7 @@ func TestAPI(t *testing.T) {
 func apiReads(a *nodetest.APIClient) {
 	a.TB.Helper()
 	for _, path := range []string{"/session", "/overview", "/slots", "/groups", "/nodes", "/jobs", "/settings", "/history", "/history?count=2",
-		"/slots/lookup?key=a&key=b", "/fsck", "/export", "/series", "/series/servers?group=1", "/requests", "/keys/big", "/keys/prefixes", "/kept", "/journal", "/secrets", "/sites", "/openapi.json"} {
+		"/slots/lookup?key=a&key=b", "/fsck", "/export", "/series", "/series/servers?group=1", "/requests", "/top", "/backups", "/keys/big", "/keys/prefixes", "/kept", "/journal", "/secrets", "/sites", "/openapi.json"} {
 		a.Expect(200, "GET "+path, "")
 	}
 	a.Expect(200, "GET /clients", "")
