@@ -103,7 +103,7 @@ func (n *Node) problems() admin.NodeReport {
 	}
 	if n.serving.Load() { // the store and the journal are open
 		j := n.journal.Load().Status()
-		r.Kept, r.Journal, r.Cloned = j.Copies, journal.Status{Problem: j.Problem, Shortened: j.Shortened, Bytes: j.Bytes}, n.store.Status().Cloned
+		r.Kept, r.Journal, r.Cloned = j.Copies, journal.Status{Problem: j.Problem, Shortened: j.Shortened, Needed: j.Needed, Bytes: j.Bytes}, n.store.Status().Cloned
 	}
 	return r
 }
