@@ -57,7 +57,7 @@ func TestManagedLastCopy(t *testing.T) {
 	s.Run("group ack 1")
 
 	nodetest.RunBinary(t, "server", "stop", "--dir", n.Dir)
-	nodetest.Must(t, errors.Join(os.RemoveAll(s.ServerDir("n1", first)), os.RemoveAll(filepath.Join(n.Dir, "journal"))))
+	nodetest.RemoveAll(t, s.ServerDir("n1", first), filepath.Join(n.Dir, "journal"))
 	nodetest.RunBinary(t, "server", "start", "--dir", n.Dir)
 	nodetest.WaitFor(t, "the warning", func() error {
 		if info := nodetest.Do(t, n.Addr, "CODIS.JSON", "CODIS.INFO").Text(); !strings.Contains(info, "group-lost") || strings.Contains(info, "cannot start servers") {

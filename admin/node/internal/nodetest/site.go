@@ -327,3 +327,11 @@ func (s *Site) LoseWrite(key string) admin.KeptCopy {
 	s.Run("group promote 1 " + replica.Addr + " --force")
 	return AwaitKept(s.T, addr)[0]
 }
+
+// RemoveAll deletes directories in which a running node may be creating files.
+func RemoveAll(tb testing.TB, dirs ...string) {
+	tb.Helper()
+	for _, dir := range dirs {
+		WaitFor(tb, "the removal of "+dir, func() error { return os.RemoveAll(dir) })
+	}
+}

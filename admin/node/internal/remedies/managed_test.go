@@ -2,7 +2,6 @@ package remedies_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -145,7 +144,7 @@ func managedGroupLost(t *testing.T) *operator {
 	servers := nodetest.Attached(s.Settled().Machines...)
 	o.keys = slices.DeleteFunc(o.keys, func(key string) bool { return s.Direct(servers[0].Addr, "EXISTS", key).Int == 1 })
 	stopServersOf(s, "n1")
-	nodetest.Must(t, errors.Join(os.RemoveAll(s.ServerDir("n1", servers[0])), os.RemoveAll(filepath.Join(s.Nodes["n1"].Dir, "journal"))))
+	nodetest.RemoveAll(t, s.ServerDir("n1", servers[0]), filepath.Join(s.Nodes["n1"].Dir, "journal"))
 	nodetest.RunBinary(t, "server", "start", "--dir", s.Nodes["n1"].Dir)
 	return o
 }

@@ -224,7 +224,7 @@ func TestFailedAndDeletedAOFs(t *testing.T) {
 	cure()
 	g.awaitHealed("save-failing")
 	g.PowerOff("n1")
-	nodetest.Must(t, os.RemoveAll(filepath.Join(g.Nodes["n1"].Dir, "journal"))) // the new AOF alone must suffice
+	nodetest.RemoveAll(t, filepath.Join(g.Nodes["n1"].Dir, "journal")) // the new AOF alone must suffice
 	g.Nodes["n1"].Start(t)
 	g.VerifyIntact(before)
 
