@@ -133,7 +133,7 @@ func (s *session) newRequest(cmd *command.Command) *request {
 		q.waited = s.l.now - s.waitsSince
 	}
 	if s.l.slowerThan != routing.NoSlowLog {
-		q.headLen = uint8(copy(q.head.bytes[:], s.l.current))
+		q.headLen = uint8(copy(q.logged.bytes[:], s.l.current))
 	}
 	if s.l.tracer.every > 0 {
 		s.l.tracer.pick(q, cmd)

@@ -44,7 +44,7 @@ type request struct {
 	// parent is the split request that this is a part of, or nil. part is its index there.
 	parent *request
 	part   uint16
-	// headLen is the number of bytes in head, or 0 for a request that the slow log omits.
+	// headLen is the number of bytes in logged, or 0 for a request that the slow log omits.
 	headLen uint8
 	// expected is the size that the backend's window assumes for the reply, or 0 if it does not count the request.
 	expected int32
@@ -92,12 +92,12 @@ type request struct {
 	// traced is non-nil for a sampled request and its parts. See Config.Trace.
 	traced *traced
 	// slow is non-nil if the request belongs in the slow log.
-	slow *slow
-	head *requestHead // a reused pointer, which is cheaper than clearing an array
+	slow   *slow
+	logged *loggedRequest // a reused pointer, which is cheaper than clearing an array
 }
 
-// requestHead is what the slow log needs to know about a request.
-type requestHead struct {
+// loggedRequest is what the slow log needs to know about a request.
+type loggedRequest struct {
 	bytes [slowlog.HeadSize]byte
 	// queues is slowlog.Entry.Queues. It is valid only for a transaction.
 	queues uint64
@@ -145,11 +145,11 @@ func (l *loop) newRequest(s *session, family uint8) *request {
 // allocRequest places a request next to its buffers, which saves cache misses.
 func allocRequest() *request {
 	block := new(struct {
-		q     request
-		slots [12]uint16
-		head  requestHead
+		q      request
+		slots  [12]uint16
+		logged loggedRequest
 	})
-	block.q.slots, block.q.head = block.slots[:0], &block.head
+	block.q.slots, block.q.logged = block.slots[:0], &block.logged
 	return &block.q
 }
 
@@ -170,7 +170,7 @@ func (l *loop) freeRequest(q *request) {
 		slots = nil
 	}
 	l.memory.state -= requestCost + int64(q.kept)
-	*q = request{slots: slots, head: q.head}
+	*q = request{slots: slots, logged: q.logged}
 	if l.numFree < maxFreeRequests {
 		q.next, l.freeRequests = l.freeRequests, q
 		l.numFree++

@@ -132,9 +132,9 @@ func (r *Router) findBlockers(ctx context.Context, servers []string) {
 func (l *loop) logSlow(q *request) {
 	e := q.slow.entry
 	e.Reply = time.Duration(l.now - q.slow.replied)
-	e.Args = slowlog.ParseArgs(q.head.bytes[:q.headLen])
+	e.Args = slowlog.ParseArgs(q.logged.bytes[:q.headLen])
 	if q.transaction {
-		e.Queues = q.head.queues
+		e.Queues = q.logged.queues
 	}
 	l.r.slowLog.Add(e, l.table.Limits.SlowLogLen)
 }

@@ -403,7 +403,7 @@ func (t *txState) finishExec(s *session, q *request) func(reply []byte) {
 func (tx *transaction) send(b *backend, q *request, commands []int, done func(l *loop, reply []byte)) {
 	l := b.l
 	q.also, q.transaction, q.unconfirmed = uint32(max(len(commands), 1)-1), true, tx.ifUnconfirmed(l, commands)
-	q.values, q.head.queues = uint32(len(commands)), 0
+	q.values = uint32(len(commands))
 	var refusal []byte
 	queuedReply := func(l *loop, part *request, reply []byte) {
 		if refusal == nil && !part.lost && resp.IsError(reply) { // after a lost reply, the transaction may have run
@@ -417,8 +417,9 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		}
 	}
 	var flushes []flush
+	q.logged.queues = 0
 	for _, i := range commands {
-		q.head.queues |= slowlog.Bit(tx.commands[i].cmd)
+		q.logged.queues |= slowlog.Bit(tx.commands[i].cmd)
 		if f := tx.commands[i].flush; f != nil {
 			flushes = append(flushes, *f)
 			f.mark(b)

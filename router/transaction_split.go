@@ -124,7 +124,7 @@ func (tx *transaction) sendWatched(whole *request, parts []*txPart, replied func
 func (tx *transaction) sendPart(whole *request, p *txPart, replied func(p *txPart, reply []byte)) {
 	q := p.b.l.newRequest(nil, uint8(command.FamilyTransactions))
 	q.needsLease, q.traced = whole.needsLease, whole.traced
-	q.origin, q.headLen, *q.head = whole.sender(), whole.headLen, *whole.head
+	q.origin, q.headLen, *q.logged = whole.sender(), whole.headLen, *whole.logged
 	tx.send(p.b, q, p.commands, func(l *loop, reply []byte) {
 		whole.lost = whole.lost || q.lost
 		replied(p, reply)
