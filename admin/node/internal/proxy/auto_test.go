@@ -232,7 +232,12 @@ func TestWatchSurvivesItsRule(t *testing.T) {
 func TestSlowAutomaticJob(t *testing.T) {
 	a := newAuto(t, 2, 2)
 	a.fill("q:", 200, "v")
-	a.want("EVAL return(#redis.call('keys','early:*')) 1 early:1", "0") // waits until the leader has probed the servers
+	a.want("EVAL return(#redis.call('keys','early:*')) 1 early:1", "0")
+	resptest.WaitFor(t, "the leader to know the groups' memory, which can take longer than this hold-deadline", func() bool {
+		var groups []admin.Group
+		nodetest.Must(t, json.Unmarshal(nodetest.Do(t, a.Addr(0), "CODIS.JSON", "CODIS.GROUPS").Str, &groups))
+		return !slices.ContainsFunc(groups, func(g admin.Group) bool { return g.Memory == nil || *g.Memory == 0 })
+	})
 	a.want("CODIS.CONFIG SET migrate-keys-per-second 1 hold-deadline 100ms")
 	first := make(chan string)
 	go func() { first <- a.do("EVAL return(#redis.call('keys','q:*')) 1 q:a") }()
