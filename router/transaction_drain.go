@@ -99,6 +99,7 @@ func (g *watchGate) check() {
 	if len(g.drained) == 0 {
 		return
 	}
+	g.parkHeld()
 	recent := func(b *backend) bool {
 		return b.owner != nil && b.owner.txn.watching() && g.l.now-b.owner.txn.watch.since < int64(10*g.l.r.watchGrace)
 	}
@@ -109,4 +110,17 @@ func (g *watchGate) check() {
 		drained <- struct{}{}
 	}
 	g.drained = nil
+}
+
+// parkHeld parks the WATCH of each session that waits for another paused slot. That pause ends only with the state that the gate delays,
+// so the session could not finish in time.
+func (g *watchGate) parkHeld() {
+	for _, srv := range g.l.servers {
+		for _, b := range srv.dedicated {
+			if s := b.owner; s != nil && s.pause&pauseHeld != 0 {
+				s.txn.park(s)
+			}
+		}
+	}
+	g.l.flush()
 }

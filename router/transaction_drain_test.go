@@ -1,10 +1,12 @@
 package router
 
 import (
+	"context"
 	"sync"
 	"testing"
 
 	"codis/raftstore/topology"
+	"codis/router/affinity"
 	"codis/router/resp/resptest"
 )
 
@@ -56,4 +58,33 @@ func TestWatchesFinishBeforePause(t *testing.T) {
 		r, _ := newCluster(t, 1, Config{})
 		watchAcross(t, r, "q:a", func() { setRules(r, jobsRule) }, func() {})
 	})
+}
+
+// TestHeldSessionKeepsItsWatch moves a watched key while its session waits for another slot, as consecutive cutovers of a rule do.
+func TestHeldSessionKeepsItsWatch(t *testing.T) {
+	t.Parallel()
+	for name, want := range map[string]string{"unchanged": "*1\r\n:1", "changed": "*-1"} {
+		t.Run(name, func(t *testing.T) {
+			m := newMover(t, Config{Colocate: func(context.Context, affinity.Demand) error { return nil }}, "hold-deadline", "1m")
+			m.r.watchGrace = resptest.Patience
+			m.hold()
+			w := dialWire(t, m.r)
+			w.wantPart("OK", "WATCH q:a")
+			w.send("EXISTS " + m.keys(1, "k")[0] + "\r\n")
+			resptest.WaitFor(t, "the request to wait", func() bool {
+				v, err := m.r.snapshot(t.Context())
+				return err == nil && v.Held == 1
+			})
+			if name == "changed" {
+				m.servers[1].Do(t, "SET", "q:a", "5")
+			}
+			next := apply(t, m.state, topology.SlotsSwitch{Job: m.job, Epoch: m.epoch})
+			next.Rules = []topology.Rule{jobsRule}
+			m.r.SetState(next)
+			w.wantNext(":0\r\n")
+			w.wantPart("OK", "MULTI")
+			w.wantPart("QUEUED", "INCR q:a")
+			w.wantPart(want, "EXEC")
+		})
+	}
 }

@@ -25,7 +25,7 @@ type watch struct {
 	first affinity.Key
 	// names is nil if the keys are too many to keep, or rules do not change automatically.
 	names *watchedNames
-	// parked is non-nil while the session waits for a rule.
+	// parked is non-nil while the session waits for a rule or another paused slot.
 	parked *parked
 	// layout is the last layout under which the keys were known to be in slot.
 	layout routing.Layout
