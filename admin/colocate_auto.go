@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/affinity"
 	"codis/router/resp"
@@ -73,9 +74,7 @@ func (o *Ops) Colocate(ctx context.Context, d affinity.Demand) error {
 		if stalled = cmp.Or(stalled, time.Now()); time.Since(stalled) >= o.holdDeadline() {
 			return context.DeadlineExceeded
 		}
-		select {
-		case <-time.After(demandRetry):
-		case <-ctx.Done():
+		if period.Sleep(ctx, demandRetry) != nil {
 			return ctx.Err()
 		}
 	}

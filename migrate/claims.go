@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"codis/migrate/fence"
-	"codis/migrate/internal/catchup"
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
 	"codis/migrate/stream"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -86,7 +86,7 @@ func (b *batch) openClaims(ctx context.Context, s *topology.State, name string) 
 		c.releaser.Go(func() { c.source.KeepAlive(ctx) })
 	}
 	c.releaser.Go(func() {
-		for catchup.Sleep(ctx, releaseEvery) == nil {
+		for period.Sleep(ctx, releaseEvery) == nil {
 			unlock := c.lock()
 			_ = c.release(ctx) // on error, the next Claim call retries and reports it
 			unlock()

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"codis/migrate/fence"
-	"codis/migrate/internal/catchup"
 	"codis/migrate/mover"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 
@@ -47,7 +47,7 @@ func (b *batch) cutOver(ctx context.Context) error {
 		if err != nil && b.c.store.State().Jobs[b.job].State == topology.JobPaused {
 			continue
 		}
-		if errors.Is(err, &topology.Error{Code: topology.CodeBusy}) && catchup.Sleep(ctx, otherCutover) == nil {
+		if errors.Is(err, &topology.Error{Code: topology.CodeBusy}) && period.Sleep(ctx, otherCutover) == nil {
 			try--
 			continue
 		}
@@ -68,7 +68,7 @@ func (b *batch) cutOver(ctx context.Context) error {
 		}
 		b.c.log.Warn("cutover timed out; requests resume on the source", "job", b.job, "epoch", b.epoch, "error", err)
 		b.c.progressOf(b.job).setReason(b.taskKey, err.Error())
-		if err := catchup.Sleep(ctx, time.Duration(try)*b.c.cfg.Backoff); err != nil {
+		if err := period.Sleep(ctx, time.Duration(try)*b.c.cfg.Backoff); err != nil {
 			return err
 		}
 	}

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"codis/migrate/fence"
-	"codis/migrate/internal/catchup"
 	"codis/migrate/mover"
 	"codis/migrate/redis"
 	"codis/migrate/stream"
 	"codis/migrate/tasks"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 
@@ -263,7 +263,7 @@ func (b *batch) limits() mover.Limits {
 // throttle blocks while the job is paused, and then until its rate limits permit the keys and bytes.
 func (b *batch) throttle(ctx context.Context, keys int, bytes int64) error {
 	for b.c.store.State().Jobs[b.job].State == topology.JobPaused {
-		if err := catchup.Sleep(ctx, limitPoll); err != nil {
+		if err := period.Sleep(ctx, limitPoll); err != nil {
 			return err
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"codis/migrate/internal/catchup"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 
@@ -186,7 +186,7 @@ func reportDue(was, now reported, every time.Duration) bool {
 // report commits each job's progress and blocking reason whenever reportDue returns true.
 func (r *run) report(ctx context.Context) {
 	last := map[uint64]reported{}
-	for catchup.Sleep(ctx, r.c.cfg.ReportEvery/4) == nil {
+	for period.Sleep(ctx, r.c.cfg.ReportEvery/4) == nil {
 		s := r.c.store.State()
 		for id, j := range s.Jobs {
 			if j.State.Finished() {

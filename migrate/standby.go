@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"codis/migrate/internal/catchup"
 	"codis/migrate/redis"
 	"codis/migrate/tasks"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 
@@ -54,7 +54,7 @@ func (r *run) awaitStandby(ctx context.Context, t task, epoch uint64) error {
 			reason = fmt.Sprintf("waiting: site %s does not have %s yet, so group %d keeps its copies; CODIS.JOB %d SKIP-STANDBY deletes them anyway", site, missing, t.from, t.job)
 			progress.setReason(t.taskKey, reason)
 		}
-		if err := catchup.Sleep(ctx, min(max(standbyPoll, time.Since(began)/10), time.Second)); err != nil {
+		if err := period.Sleep(ctx, min(max(standbyPoll, time.Since(began)/10), time.Second)); err != nil {
 			return err
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"codis/migrate/internal/catchup"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 
@@ -60,7 +60,7 @@ func (l *limiter) wait(ctx context.Context, state func() *topology.State, job ui
 		if left <= 0 {
 			return ctx.Err()
 		}
-		if err := catchup.Sleep(ctx, min(left, limitPoll)); err != nil {
+		if err := period.Sleep(ctx, min(left, limitPoll)); err != nil {
 			l.mu.Lock()
 			defer l.mu.Unlock()
 			l.keys.admitted += float64(keys)

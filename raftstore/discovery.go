@@ -13,6 +13,7 @@ import (
 
 	"codis/raftstore/lease"
 	"codis/raftstore/peer"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 
@@ -67,7 +68,7 @@ func (ds *discovery) announce() {
 		case <-changed:
 		case <-leaderChanged:
 		case <-time.After(wait):
-			pause = min(2*pause, ds.cfg.RetryMax)
+			pause = period.Backoff{Min: ds.cfg.RetryMin, Max: ds.cfg.RetryMax}.After(pause)
 		case <-ds.ctx.Done():
 			return
 		}

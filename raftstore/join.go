@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"codis/raftstore/peer"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -88,12 +89,8 @@ func (jn *joiner) beginJoin(ctx context.Context) error {
 // keepJoining is the goroutine that retries until the node has joined or is permanently refused.
 func (jn *joiner) keepJoining(try func(context.Context) error, maxPause time.Duration) {
 	logged := time.Now()
-	for pause := jn.cfg.RetryMin; ; pause = min(2*pause, maxPause) {
-		select {
-		case <-time.After(pause):
-		case <-jn.ctx.Done():
-			return
-		}
+	backoff := period.Backoff{Min: jn.cfg.RetryMin, Max: maxPause}
+	for pause := backoff.Next(); period.Sleep(jn.ctx, pause) == nil; pause = backoff.Next() {
 		err := try(jn.ctx)
 		jn.lastError.Store(&err)
 		switch {
@@ -106,7 +103,7 @@ func (jn *joiner) keepJoining(try func(context.Context) error, maxPause time.Dur
 			return
 		case time.Since(logged) >= jn.cfg.RetryMax:
 			logged = time.Now()
-			jn.log.Warn("still waiting to join a cluster", "addresses", jn.addresses(), "reason", err, "next_try_in", pause)
+			jn.log.Warn("still waiting to join a cluster", "addresses", jn.addresses(), "reason", err, "next_try_in", backoff.After(pause))
 		}
 	}
 }

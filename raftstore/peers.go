@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"codis/raftstore/peer"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 	"codis/router/secure"
@@ -162,9 +163,7 @@ func (pc *peerClient) redial(id string) {
 	pc.spawn(func() {
 		defer pc.timedOut.CompareAndDelete(id, since)
 		for {
-			select {
-			case <-time.After(redialInterval):
-			case <-pc.ctx.Done():
+			if period.Sleep(pc.ctx, redialInterval) != nil {
 				return
 			}
 			if current, _ := pc.timedOut.Load(id); current != since || !remote() {

@@ -13,6 +13,7 @@ import (
 	"github.com/tidwall/redcon"
 
 	"codis/raftstore/peer"
+	"codis/raftstore/period"
 	"codis/router/resp"
 )
 
@@ -147,10 +148,7 @@ func (ps *presenceService) watchNode(ctx context.Context, id string, w *presence
 			continue
 		}
 		w.set(id, Presence{}, false)
-		select {
-		case <-time.After(ps.cfg.RetryMin):
-		case <-ctx.Done():
-		}
+		_ = period.Sleep(ctx, ps.cfg.RetryMin)
 	}
 	if conn != nil {
 		conn.Close()
@@ -170,10 +168,7 @@ func (ps *presenceService) poll(ctx context.Context, id string, conn *net.Conn, 
 	text, err := peer.Call(ctx, *conn, "PRESENCE", known)
 	var refused *resp.ServerError
 	if errors.As(err, &refused) { // an older version without PRESENCE; assume that it serves
-		select {
-		case <-time.After(presenceInterval):
-		case <-ctx.Done():
-		}
+		_ = period.Sleep(ctx, presenceInterval)
 		return "", Presence{Serves: true}, nil
 	}
 	if err == nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/tidwall/redcon"
 
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -84,7 +85,8 @@ const firstPause = 5 * time.Millisecond
 // withLeader calls try until it succeeds, fails permanently, or ctx ends. It retries after a leader change or a backoff.
 func (pr *proposer) withLeader(ctx context.Context, try func(leader string) error) error {
 	last := error(ErrNoLeader)
-	for pause := firstPause; ; pause = min(2*pause, pr.cfg.HeartbeatTimeout) {
+	backoff := period.Backoff{Min: firstPause, Max: pr.cfg.HeartbeatTimeout}
+	for {
 		if err := pr.local.checkRunning(); err != nil {
 			return err
 		}
@@ -108,7 +110,7 @@ func (pr *proposer) withLeader(ctx context.Context, try func(leader string) erro
 		}
 		select {
 		case <-changed:
-		case <-time.After(pause):
+		case <-time.After(backoff.Next()):
 		case <-pr.ctx.Done():
 		case <-ctx.Done():
 			if errors.Is(last, context.Cause(ctx)) || errors.Is(last, ErrUnconfirmed) {

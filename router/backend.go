@@ -329,7 +329,7 @@ func (b *backend) Readable(data []byte) {
 		}
 		if !b.proven { // a successful dial is not enough: a server may accept connections and fail every request
 			b.proven = true
-			b.srv.failures, b.srv.lastErr = 0, nil
+			b.srv.dialDelay, b.srv.lastErr = 0, nil
 		}
 		if n > buffer.MaxPooled && b.in != nil {
 			b.l.pool.Retire(b.in)

@@ -165,7 +165,7 @@ func (l *loop) adoptRecords(t *routing.Table) {
 			}
 		}
 		if s.lastErr == errBackendUnrecorded && (s.recordedID == s.refused || s.role != routing.RoleMaster) {
-			s.failures, s.lastErr = 0, nil
+			s.dialDelay, s.lastErr = 0, nil
 		}
 	}
 }

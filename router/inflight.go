@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"codis/migrate/fence"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/affinity"
 	"codis/router/internal/routing"
@@ -161,12 +162,14 @@ func (s *server) reaped(by *reaper, n int) {
 
 // reapAll retries killAll until it succeeds. It returns false if ctx is done first.
 func (s *server) reapAll(ctx context.Context, pending []unsettledConn) bool {
-	for wait := reapMin; ; wait = min(2*wait, reapMax) {
+	backoff := period.Backoff{Min: reapMin, Max: reapMax}
+	for {
 		err := s.killAll(ctx, pending)
 		if err == nil {
 			return true
 		}
-		if wait < reapMax && 2*wait >= reapMax { // log only once
+		wait := backoff.Next()
+		if wait < reapMax && backoff.After(wait) == reapMax { // log only once
 			s.l.log.Warn("server may still execute abandoned requests from this node; its slots cannot migrate until CLIENT KILL succeeds, retrying",
 				"group", s.Group, "server", s.Addr, "error", err)
 		}

@@ -236,7 +236,7 @@ func (l *loop) adopt(t *routing.Table) {
 		if s == nil {
 			s = &server{l: l, Target: at, stats: counted[at.Addr]}
 		} else if previous.Password(at) != at.Password {
-			s.failures, s.lastErr = 0, nil // the old password may have caused the back-off
+			s.dialDelay, s.lastErr = 0, nil // the old password may have caused the back-off
 		}
 		if s.stats == nil {
 			s.stats = &stats.Server{Writes: l.r.writes.Counter(at.Addr, l.index)}

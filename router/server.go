@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"codis/raftstore/period"
 	"codis/router/internal/routing"
 	"codis/router/internal/stats"
 	"codis/router/resp"
@@ -23,10 +24,10 @@ type server struct {
 	dedicated []*backend
 	// larges are the connections for large requests, see readyLarge.
 	larges []*backend
-	// failures counts consecutive dial failures, retryAt is the time of the next attempt, and lastErr is the latest error.
-	failures int
-	retryAt  int64
-	lastErr  error
+	// dialDelay is the backoff after the last failed dial, retryAt is the time of the next attempt, and lastErr is the latest error.
+	dialDelay time.Duration
+	retryAt   int64
+	lastErr   error
 	// lostSince is when the connection to the master broke, or 0 if requests are not waiting for it.
 	lostSince int64
 	probing   bool // a PING is in flight
@@ -92,9 +93,8 @@ func (s *server) ready(at poolKey) (*backend, error) {
 
 // backOff delays the next dial, exponentially in the number of consecutive failures.
 func (s *server) backOff(err error) {
-	s.failures++
-	delay := min(backoffMin<<min(s.failures-1, 10), backoffMax)
-	s.retryAt = s.l.now + int64(delay)
+	s.dialDelay = period.Backoff{Min: backoffMin, Max: backoffMax}.After(s.dialDelay)
+	s.retryAt = s.l.now + int64(s.dialDelay)
 	s.lastErr = err
 }
 
@@ -165,7 +165,7 @@ func (s *server) abandon(was routing.Role) {
 	}
 	s.abortAll()
 	s.l.doubtWrites(setOf(s.Group))
-	s.failures, s.lastErr = 0, nil // the next master may have the same address
+	s.dialDelay, s.lastErr = 0, nil // the next master may have the same address
 }
 
 // abortAll fails all pending requests and closes the server's connections.

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/raftstore/period"
 	"codis/router/acl"
 )
 
@@ -306,9 +307,7 @@ func (h *hub) run(ctx context.Context) {
 			}
 		}
 		h.poll(ctx, all)
-		select {
-		case <-time.After(minPollGap):
-		case <-ctx.Done():
+		if period.Sleep(ctx, minPollGap) != nil {
 			return
 		}
 		select {

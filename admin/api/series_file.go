@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"os"
 	"time"
+
+	"codis/admin/internal/atomicfile"
 )
 
 // saveEvery is the number of samples between two saves. It bounds what a crash loses to five minutes.
@@ -28,7 +30,7 @@ type savedPoint struct {
 	Numbers []float32
 }
 
-// save replaces the file, unless path is empty. It does not sync, because a damaged file loses only charts.
+// save replaces the file, unless path is empty.
 func (s *series) save(path string) error {
 	if path == "" {
 		return nil
@@ -45,15 +47,12 @@ func (s *series) save(path string) error {
 			return out
 		}),
 	}
-	var content bytes.Buffer
-	if err := gob.NewEncoder(&content).Encode(saved); err != nil {
+	// The name is fixed, so that crashes leave at most one temporary file.
+	temp, err := os.OpenFile(path+".tmp", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	if err != nil {
 		return err
 	}
-	defer os.Remove(path + ".tmp")
-	if err := os.WriteFile(path+".tmp", content.Bytes(), 0o600); err != nil {
-		return err
-	}
-	return os.Rename(path+".tmp", path)
+	return atomicfile.Commit(temp, path, func(f *os.File) error { return gob.NewEncoder(f).Encode(saved) })
 }
 
 // load reads the file, if it exists. It must precede the first sample.

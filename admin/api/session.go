@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/raftstore/period"
 	"codis/router/acl"
 )
 
@@ -275,10 +276,7 @@ func (a *API) checkPassword(w http.ResponseWriter, r *http.Request, given loginB
 		return user, nil
 	}
 	a.log.Warn("wrong user or password", "caller", r.RemoteAddr)
-	select {
-	case <-time.After(a.failures.Next(r.RemoteAddr, time.Now())):
-	case <-r.Context().Done():
-	}
+	_ = period.Sleep(r.Context(), a.failures.Next(r.RemoteAddr, time.Now()))
 	return nil, problemf(http.StatusUnauthorized, codeLogin, "wrong user or password")
 }
 

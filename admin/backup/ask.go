@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"codis/admin"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -67,7 +68,7 @@ func (c Config) repeat(ctx context.Context, result any, command []string, transi
 		if err == nil || !transient(codeOf(err)) || time.Now().After(deadline) {
 			return err
 		}
-		if err := sleep(ctx, slowPoll); err != nil {
+		if err := period.Sleep(ctx, slowPoll); err != nil {
 			return err
 		}
 	}

@@ -145,12 +145,3 @@ func eachUntilError[T any](ctx context.Context, list []T, do func(context.Contex
 	})
 	return context.Cause(ctx)
 }
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-time.After(d):
-		return nil
-	}
-}

@@ -14,6 +14,7 @@ import (
 	"codis/migrate/mover"
 	"codis/migrate/pipeline"
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 	"codis/router/bytesize"
 	"codis/router/resp"
 )
@@ -60,7 +61,7 @@ func (c *cluster) do(ctx context.Context, db int, work func(*pipeline.Conn) erro
 			}
 		}
 		c.close()
-		if !isTransient(err) || time.Since(start) > outageLimit || sleep(ctx, slowPoll) != nil {
+		if !isTransient(err) || time.Since(start) > outageLimit || period.Sleep(ctx, slowPoll) != nil {
 			return err
 		}
 	}
@@ -160,7 +161,7 @@ type masters struct {
 func (m *masters) check(ctx context.Context, need usage) error {
 	for start := time.Now(); ; {
 		err := m.try(ctx, need)
-		if !errors.Is(err, redis.ErrUnreachable) && !errors.Is(err, redis.ErrLoading) || time.Since(start) > outageLimit || sleep(ctx, slowPoll) != nil {
+		if !errors.Is(err, redis.ErrUnreachable) && !errors.Is(err, redis.ErrLoading) || time.Since(start) > outageLimit || period.Sleep(ctx, slowPoll) != nil {
 			return err
 		}
 		m.targets = nil // a group may be failing over

@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"codis/admin/internal/atomicfile"
 )
 
 var (
@@ -84,21 +86,5 @@ func (c Config) writeFile(name string, from io.Reader) error {
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(file, from)
-	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(file.Name(), c.path(name)); err != nil {
-		return err
-	}
-	dir, err := os.Open(c.Dir)
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	// Some network file systems cannot sync a directory.
-	if err := dir.Sync(); !errors.Is(err, unix.EINVAL) && !errors.Is(err, errors.ErrUnsupported) {
-		return err
-	}
-	return nil
+	return atomicfile.Commit(file, c.path(name), atomicfile.From(from))
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"codis/admin"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 
@@ -44,7 +45,7 @@ func (l *rewindLease) prepare(ctx context.Context) error {
 		if !waited {
 			l.reportf("Waiting for another rewind.")
 		}
-		if err := sleep(ctx, slowPoll); err != nil {
+		if err := period.Sleep(ctx, slowPoll); err != nil {
 			return err
 		}
 	}

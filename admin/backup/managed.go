@@ -17,6 +17,7 @@ import (
 	"codis/admin/fleet"
 	"codis/migrate/fence"
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 	"codis/router/secure"
@@ -142,7 +143,7 @@ func (m *managedRestore) begin(ctx context.Context) ([]string, error) {
 			m.task = strconv.FormatUint(begun.Task, 10)
 			return begun.Notes, err
 		}
-		if err := sleep(ctx, fleet.RestoreLease/6); err != nil {
+		if err := period.Sleep(ctx, fleet.RestoreLease/6); err != nil {
 			return nil, err
 		}
 	}
@@ -155,7 +156,7 @@ func (m *managedRestore) attend(ctx context.Context, work func(context.Context) 
 	defer watcher.Wait()
 	defer cancel(nil)
 	watcher.Go(func() {
-		for sleep(ctx, fleet.RestoreLease/6) == nil {
+		for period.Sleep(ctx, fleet.RestoreLease/6) == nil {
 			if err := m.call(ctx, nil, "CODIS.RESTORE", "STATUS", m.task); codeOf(err) == topology.CodeNoJob {
 				cancel(err)
 			}
@@ -163,7 +164,7 @@ func (m *managedRestore) attend(ctx context.Context, work func(context.Context) 
 	})
 	err := work(ctx)
 	if errors.Is(err, errNotLoaded) { // if the server has exited, its node reports the end of its log, which the rollback deletes
-		_ = sleep(ctx, fleet.RestoreLease)
+		_ = period.Sleep(ctx, fleet.RestoreLease)
 	}
 	return cmp.Or(context.Cause(ctx), err)
 }
@@ -212,7 +213,7 @@ func (m *managedRestore) awaitServers(ctx context.Context) (status admin.Restore
 			if time.Now().After(deadline) {
 				return fmt.Errorf("the servers did not start within %v: %s", startLimit, strings.Join(status.Activity, "; "))
 			}
-			if err := sleep(ctx, slowPoll); err != nil {
+			if err := period.Sleep(ctx, slowPoll); err != nil {
 				return err
 			}
 		}
@@ -309,7 +310,7 @@ func (m *managedRestore) awaitFleet(ctx context.Context, ok func(admin.Fleet) bo
 		if m.call(ctx, &f, "CODIS.SERVERS") == nil && f.Live && ok(f) {
 			return true
 		}
-		if sleep(ctx, slowPoll) != nil {
+		if period.Sleep(ctx, slowPoll) != nil {
 			return false
 		}
 	}
@@ -336,7 +337,7 @@ func (s *server) awaitDurable(ctx context.Context) error {
 		case time.Since(linked) > idleLimit:
 			return fmt.Errorf("server %s does not replicate from %s; see its log", s.target.Addr, s.master.target.Addr)
 		}
-		if err := sleep(ctx, slowPoll); err != nil {
+		if err := period.Sleep(ctx, slowPoll); err != nil {
 			return err
 		}
 	}

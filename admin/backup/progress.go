@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"codis/raftstore/period"
 	"codis/router/bytesize"
 )
 
@@ -21,11 +22,12 @@ func (c Config) step(name string, work func(*meter) error) error {
 	var m meter
 	done, start := make(chan error), time.Now()
 	go func() { done <- work(&m) }()
-	for every := 2 * time.Second; ; every = min(2*every, 10*time.Second) {
+	backoff := period.Backoff{Min: 2 * time.Second, Max: 10 * time.Second}
+	for {
 		select {
 		case err := <-done:
 			return err
-		case <-time.After(every):
+		case <-time.After(backoff.Next()):
 		}
 		amount := ""
 		if total := m.total.Load(); total > 0 {

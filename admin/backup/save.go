@@ -13,6 +13,7 @@ import (
 
 	"codis/admin"
 	"codis/migrate/audit"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 
@@ -265,9 +266,7 @@ func (c Config) jobs(ctx context.Context) ([]admin.Job, error) {
 		if err != nil || !slices.ContainsFunc(jobs, func(j admin.Job) bool { return j.Automatic && j.State == string(topology.JobRunning) && !j.Blocked }) {
 			return jobs, err
 		}
-		select {
-		case <-time.After(jobPoll):
-		case <-ctx.Done():
+		if period.Sleep(ctx, jobPoll) != nil {
 			return nil, ctx.Err()
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"codis/migrate/failover"
 	"codis/migrate/rdb"
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 	"codis/router/bytesize"
 	"codis/router/resp"
 	"codis/router/secure"
@@ -80,7 +81,7 @@ func (s *server) doWhenLoaded(ctx context.Context, command ...string) (resp.Repl
 		case !timeout || time.Since(replied) > idleLimit:
 			return reply, err
 		}
-		if err := sleep(ctx, slowPoll); err != nil {
+		if err := period.Sleep(ctx, slowPoll); err != nil {
 			return reply, err
 		}
 	}

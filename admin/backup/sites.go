@@ -8,6 +8,7 @@ import (
 
 	"codis/admin"
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 )
 
 // maxRemoteLag is how far a remote replica may lag before the backup retries without pausing writes.
@@ -54,7 +55,7 @@ func (s *snapshot) checkRemote(ctx context.Context, master redis.Replication) er
 		if replica, err := redis.AskReplication(ctx, s.source); err != nil || replica.Offset >= master.Offset {
 			return err
 		}
-		if err := sleep(ctx, 10*fastPoll); err != nil {
+		if err := period.Sleep(ctx, 10*fastPoll); err != nil {
 			return err
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"codis/migrate/fence"
 	"codis/migrate/redis"
 	"codis/migrate/stream"
+	"codis/raftstore/period"
 	"codis/router/resp"
 )
 
@@ -130,7 +131,7 @@ func (s *snapshot) awaitIdle(ctx context.Context) error {
 		if info["rdb_bgsave_in_progress"] != "1" && info["aof_rewrite_in_progress"] != "1" {
 			return nil
 		}
-		if err := sleep(ctx, slowPoll); err != nil {
+		if err := period.Sleep(ctx, slowPoll); err != nil {
 			return err
 		}
 	}
@@ -189,7 +190,7 @@ func (s *snapshot) begin(ctx context.Context) error {
 	}
 	before, err := audit.Read(ctx, s.source)
 	for err == nil && before.Offset < master.Offset {
-		if err = sleep(ctx, fastPoll); err == nil {
+		if err = period.Sleep(ctx, fastPoll); err == nil {
 			before, err = audit.Read(ctx, s.source)
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"codis/migrate/audit"
 	"codis/migrate/rdb"
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/secure"
 )
@@ -101,7 +102,7 @@ func (c Config) withServer(ctx context.Context, o origin, work func(context.Cont
 	defer renewing.Wait()
 	defer cancel(nil)
 	renewing.Go(func() {
-		for sleep(ctx, scratch.Lease/10) == nil {
+		for period.Sleep(ctx, scratch.Lease/10) == nil {
 			if _, err := renew(ctx); err != nil {
 				cancel(err)
 			}
@@ -129,7 +130,7 @@ func awaitServer(ctx context.Context, renew func(context.Context) (scratch.Statu
 		if status.Busy && time.Since(start) > scratch.Lease*3/2 {
 			return status, errors.New("another rewind is using its temporary server")
 		}
-		if err := sleep(ctx, min(slowPoll, fastPoll+time.Since(start)/10)); err != nil {
+		if err := period.Sleep(ctx, min(slowPoll, fastPoll+time.Since(start)/10)); err != nil {
 			return status, err
 		}
 	}

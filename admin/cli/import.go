@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"codis/admin"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -54,10 +55,7 @@ func (s *session) cutOver(op *admin.Operation, args []string) error {
 			reported = time.Now()
 			s.progress("waiting (Ctrl-C cancels): " + strings.Join(blockers.Notes, "; "))
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(cutOverPoll):
-		}
+		_ = period.Sleep(ctx, cutOverPoll)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"codis/raftstore/period"
 	"codis/router/resp"
 )
 
@@ -129,10 +130,8 @@ func listen(ctx context.Context, addr string, log *slog.Logger) (net.Listener, e
 			logged = time.Now()
 			log.Warn("waiting for the port, which is in use as an ephemeral port", "addr", addr, "advice", ephemeralAdvice(addr))
 		}
-		select {
-		case <-ctx.Done():
+		if period.Sleep(ctx, 200*time.Millisecond) != nil {
 			return nil, ctx.Err()
-		case <-time.After(200 * time.Millisecond):
 		}
 	}
 }

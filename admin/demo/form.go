@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -186,10 +187,8 @@ func poll(ctx context.Context, what string, try func(context.Context) error) err
 		if errors.As(err, &last) {
 			return last.error
 		}
-		select {
-		case <-ctx.Done():
+		if period.Sleep(ctx, pause) != nil {
 			return fmt.Errorf("wait for %s: %w (last error: %w)", what, ctx.Err(), err)
-		case <-time.After(pause):
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"codis/admin/internal/operation"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/bytesize"
 )
@@ -97,9 +98,7 @@ func (c *Controller) awaitConfig(ctx context.Context, servers []topology.Managed
 		if !pending {
 			return problems
 		}
-		select {
-		case <-time.After(busyInterval): // poll, because a new node report triggers no notification
-		case <-ctx.Done():
+		if period.Sleep(ctx, busyInterval) != nil { // poll, because a new node report triggers no notification
 			return problems
 		}
 	}

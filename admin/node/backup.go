@@ -17,6 +17,7 @@ import (
 	"codis/admin/backup"
 	"codis/admin/config"
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -115,10 +116,7 @@ func (n *Node) takeBackup(parent context.Context, s *topology.State) {
 			_ = n.store.WaitEpoch(parent, out.Epoch) // it fails only during a shutdown
 			return
 		}
-		select {
-		case <-time.After(time.Second): // there is no leader
-		case <-parent.Done():
-		}
+		_ = period.Sleep(parent, time.Second) // there is no leader
 	}
 }
 
@@ -131,9 +129,7 @@ func (n *Node) watchBackup(ctx context.Context, a topology.BackupAttempt) error 
 		if n.journal.Load().Room() < 0 { // the servers' files need the rest
 			return errors.New("the disk of node " + a.Node + " is nearly full")
 		}
-		select {
-		case <-time.After(50 * time.Millisecond):
-		case <-ctx.Done():
+		if period.Sleep(ctx, 50*time.Millisecond) != nil {
 			return nil
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"codis/admin/config"
 	"codis/admin/fleet"
 	"codis/admin/fleet/supervisor"
+	"codis/raftstore/period"
 	"codis/router"
 )
 
@@ -79,9 +80,7 @@ func (n *Node) held(addr string) bool { return n.promoter.Held(addr) }
 // reconcile runs the fleet controller on the leader, and tracks the headroom, the problems and the automatic rules. It waits for n.ops first, because a node can be elected during startup.
 func (n *Node) reconcile(ctx context.Context) {
 	for n.ops.Load() == nil {
-		select {
-		case <-time.After(readyInterval):
-		case <-ctx.Done():
+		if period.Sleep(ctx, readyInterval) != nil {
 			return
 		}
 	}

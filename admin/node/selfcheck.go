@@ -9,6 +9,7 @@ import (
 	"codis/admin/config"
 	"codis/admin/internal/warning"
 	"codis/migrate/probe"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/secure"
 )
@@ -20,7 +21,7 @@ const checkInterval = time.Second
 func repeat(ctx context.Context, check func()) {
 	for {
 		select {
-		case <-time.After(time.Until(time.Now().Truncate(checkInterval).Add(checkInterval))): // aligned, so that all checks share one wakeup
+		case <-period.After(checkInterval): // aligned, so that all checks share one wakeup
 			check()
 		case <-ctx.Done():
 			return

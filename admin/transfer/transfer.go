@@ -17,6 +17,7 @@ import (
 	"codis/admin/cli"
 	"codis/migrate/copier"
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/secure"
 )
@@ -171,12 +172,8 @@ func run(ctx context.Context, cfg copier.Config, t console) error {
 // reportProgress periodically prints the progress of the copy if it has changed.
 func reportProgress(ctx context.Context, t console, c *copier.Copier) {
 	last := ""
-	for every := time.Second; ; every = min(2*every, 10*time.Second) {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(every):
-		}
+	backoff := period.Backoff{Min: time.Second, Max: 10 * time.Second}
+	for period.Sleep(ctx, backoff.Next()) == nil {
 		if text := textOf(c.Progress(), t.immediate); text != last {
 			t.out.Print(text)
 			last = text

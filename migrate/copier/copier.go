@@ -20,6 +20,7 @@ import (
 	"codis/migrate/redis"
 	"codis/migrate/stream"
 	"codis/migrate/writefence"
+	"codis/raftstore/period"
 )
 
 // ErrNotEmpty is returned when the target has keys, or a conflicting function library.
@@ -194,7 +195,7 @@ func (c *Copier) Run(ctx context.Context, switchOver <-chan struct{}) (fenced ti
 			case <-switchOver:
 				verified, err = c.prepareSwitchover(ctx)
 			default:
-				err = catchup.Sleep(ctx, idleDelay)
+				err = period.Sleep(ctx, idleDelay)
 			}
 		}
 		if err != nil {
@@ -207,7 +208,7 @@ func (c *Copier) Run(ctx context.Context, switchOver <-chan struct{}) (fenced ti
 func (c *Copier) prepareSwitchover(ctx context.Context) (verified bool, err error) {
 	c.refreshed = time.Time{}
 	if _, err := c.round(ctx); errors.Is(err, catchup.ErrRetry) {
-		return false, catchup.Sleep(ctx, catchup.RetryDelay)
+		return false, period.Sleep(ctx, catchup.RetryDelay)
 	} else if err != nil || c.monitor.restarted != "" {
 		return false, err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"codis/migrate/probe"
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -95,7 +96,7 @@ func (last repair) next(runID string, now time.Time) (next repair, due bool) {
 	if last.runID != runID || now.Sub(last.at) > 2*maxRepairDelay {
 		last = repair{}
 	}
-	return repair{runID: runID, at: now, delay: min(max(2*last.delay, minRepairDelay), maxRepairDelay), running: true}, now.Sub(last.at) >= last.delay
+	return repair{runID: runID, at: now, delay: period.Backoff{Min: minRepairDelay, Max: maxRepairDelay}.After(last.delay), running: true}, now.Sub(last.at) >= last.delay
 }
 
 // repair resynchronizes a connected, diverged replica once its error and eviction counters are zero. It skips a replica that may be

@@ -13,6 +13,7 @@ import (
 	"codis/migrate/probe"
 	"codis/migrate/redis"
 	"codis/migrate/tasks"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -91,10 +92,7 @@ func (r *reconciler) writeHeartbeat(ctx context.Context, a action) error {
 		if settled || err != nil {
 			break
 		}
-		select {
-		case <-time.After(settleInterval):
-		case <-ctx.Done():
-		}
+		_ = period.Sleep(ctx, settleInterval)
 	}
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"codis/migrate/internal/safety"
 	"codis/migrate/redis"
 	"codis/migrate/tasks"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/bytesize"
 	"codis/router/resp"
@@ -189,9 +190,7 @@ func (r *reconciler) ready(ctx context.Context, s *topology.State, g topology.Gr
 		case unfit != nil && !errors.As(unfit, new(transientError)):
 			return fmt.Errorf("server %s cannot be promoted: %w", addr, unfit)
 		}
-		select {
-		case <-time.After(50 * time.Millisecond): // poll, because Redis sends no notification
-		case <-ctx.Done():
+		if period.Sleep(ctx, 50*time.Millisecond) != nil { // poll, because Redis sends no notification
 			if unfit != nil {
 				return fmt.Errorf("server %s cannot be promoted: %w", addr, unfit)
 			}

@@ -10,6 +10,7 @@ import (
 
 	"codis/migrate/probe"
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/bytesize"
 )
@@ -184,7 +185,7 @@ func (r *reconciler) pauseSyncs(ctx context.Context, a action) error {
 	r.putGuard(gd)
 	seen := r.c.cfg.Watcher.Snapshot()
 	r.updateServer(a.addr, func(s *serverState) {
-		s.syncs.pause = min(max(2*s.syncs.pause, minSyncPause), maxSyncPause)
+		s.syncs.pause = period.Backoff{Min: minSyncPause, Max: maxSyncPause}.After(s.syncs.pause)
 		s.syncs.paused, s.syncs.given, s.syncs.until = s.syncs.attempts, conditionsOf(seen[g.Master], seen[a.addr]), time.Now().Add(s.syncs.pause)
 	})
 	return nil

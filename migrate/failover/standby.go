@@ -11,6 +11,7 @@ import (
 	"codis/migrate/probe"
 	"codis/migrate/redis"
 	"codis/migrate/tasks"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -126,9 +127,7 @@ func (c *Controller) awaitTurn(ctx context.Context, addr string) bool {
 		return false
 	}
 	for !c.onlyOneCopying(addr) {
-		select {
-		case <-time.After(linkPoll):
-		case <-ctx.Done():
+		if period.Sleep(ctx, linkPoll) != nil {
 			<-c.turn
 			return false
 		}
@@ -152,9 +151,7 @@ func (c *Controller) onlyOneCopying(addr string) bool {
 func (r *reconciler) awaitLink(ctx context.Context, g topology.Group, a action, issue func() error) error {
 	var read int64
 	for active := time.Now(); time.Since(active) < stallTimeout; {
-		select {
-		case <-time.After(linkPoll):
-		case <-ctx.Done():
+		if period.Sleep(ctx, linkPoll) != nil {
 			return context.Cause(ctx)
 		}
 		s := r.c.store.State()

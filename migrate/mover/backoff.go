@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"codis/migrate/internal/catchup"
+	"codis/raftstore/period"
 )
 
 // backoff protects the servers' other clients. While either server is slow to reply to PING, the mover sleeps between pages.
@@ -35,7 +35,7 @@ func (m *Mover) backOff(ctx context.Context) error {
 		}
 		y.observe(time.Since(began))
 	}
-	err := catchup.Sleep(ctx, y.delay)
+	err := period.Sleep(ctx, y.delay)
 	y.last = time.Now()
 	return err
 }

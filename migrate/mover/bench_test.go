@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"codis/migrate/internal/catchup"
+	"codis/raftstore/period"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
@@ -58,6 +58,6 @@ func backgroundLoad(ctx context.Context, c *resp.Client) {
 	pings := slices.Repeat([][]string{{"PING"}}, 50)
 	for ctx.Err() == nil {
 		_, _ = c.Pipeline(ctx, pings...)
-		_ = catchup.Sleep(ctx, 10*time.Millisecond)
+		_ = period.Sleep(ctx, 10*time.Millisecond)
 	}
 }

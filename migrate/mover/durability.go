@@ -7,8 +7,8 @@ import (
 	"strconv"
 	"time"
 
-	"codis/migrate/internal/catchup"
 	"codis/migrate/pipeline"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -50,7 +50,8 @@ func (m *Mover) awaitReplicas(ctx context.Context, until time.Time) error {
 		return err
 	}
 	for _, c := range m.replicas {
-		for wait := 100 * time.Microsecond; ; wait = min(2*wait, 5*time.Millisecond) {
+		backoff := period.Backoff{Min: 100 * time.Microsecond, Max: 5 * time.Millisecond}
+		for {
 			has, err := position(ctx, c)
 			if err != nil {
 				return err
@@ -61,7 +62,7 @@ func (m *Mover) awaitReplicas(ctx context.Context, until time.Time) error {
 			if time.Now().After(until) {
 				return fmt.Errorf("%w: replica %s of the target lacks %d bytes", ErrLater, c.Addr(), target.at-has.at)
 			}
-			if err := catchup.Sleep(ctx, wait); err != nil {
+			if err := period.Sleep(ctx, backoff.Next()); err != nil {
 				return err
 			}
 		}

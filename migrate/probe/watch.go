@@ -16,6 +16,7 @@ import (
 	"codis/migrate/fence"
 	"codis/migrate/position"
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 	"codis/router/resp"
 	"codis/router/secure"
 )
@@ -122,7 +123,7 @@ func (w *watch) pause(s State, spent time.Duration) time.Duration {
 	}
 	// Jitter keeps many nodes from dialing a returning server simultaneously.
 	d := w.backoff - rand.N(w.backoff/10+1)
-	w.backoff = min(2*w.backoff, w.prober.cfg.MaxBackoff)
+	w.backoff = period.Backoff{Max: w.prober.cfg.MaxBackoff}.After(w.backoff)
 	return d
 }
 

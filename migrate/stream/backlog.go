@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"codis/raftstore/period"
 	"codis/router/resp"
 )
 
@@ -75,7 +76,8 @@ func makeBacklog(ctx context.Context, c *resp.Client, o resp.ClientOptions) erro
 			failed <- err
 		}
 	}()
-	for wait := time.Millisecond; ; wait = min(2*wait, 100*time.Millisecond) {
+	backoff := period.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
+	for {
 		at, err := position(ctx, c)
 		if err != nil || at.backlog {
 			return err
@@ -85,7 +87,7 @@ func makeBacklog(ctx context.Context, c *resp.Client, o resp.ClientOptions) erro
 			return fmt.Errorf("%s: %w", o.Addr, err)
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-time.After(wait):
+		case <-time.After(backoff.Next()):
 		}
 	}
 }

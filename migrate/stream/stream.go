@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/raftstore/period"
 	"codis/router/resp"
 )
 
@@ -94,13 +95,12 @@ func Follow(ctx context.Context, o resp.ClientOptions, h Handler) (*Follower, er
 	if err != nil {
 		return nil, err
 	}
-	timeout := firstTimeout
+	timeouts := period.Backoff{Min: firstTimeout, Max: maxTimeout}
 	for try := 0; ; try++ {
-		f, err := open(ctx, c, o, from, timeout, h)
+		f, err := open(ctx, c, o, from, timeouts.Next(), h)
 		if !errors.Is(err, errBacklogOverrun) || try == maxTries {
 			return f, err
 		}
-		timeout = min(2*timeout, maxTimeout)
 	}
 }
 

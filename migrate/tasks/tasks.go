@@ -150,7 +150,7 @@ func (r *Runner[K]) finished(t Task[K], err error) {
 	case errors.Is(err, ErrStale):
 		w.until = time.Now().Add(r.cfg.Backoff / 4)
 	default:
-		w.backoff = min(max(2*w.backoff, r.cfg.Backoff), r.cfg.MaxBackoff)
+		w.backoff = period.Backoff{Min: r.cfg.Backoff, Max: r.cfg.MaxBackoff}.After(w.backoff)
 		w.until = time.Now().Add(w.backoff)
 	}
 	w.input = t.Input

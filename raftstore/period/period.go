@@ -1,5 +1,5 @@
-// Package period aligns periodic work to the wall clock, so that the timers of different components expire together. Waking an
-// idle process costs more CPU than most periodic work does.
+// Package period times repeated work. It backs off retries, and aligns periodic work to the wall clock, so that the timers of
+// different components expire together: waking an idle process costs more CPU than most periodic work does.
 package period
 
 import "time"

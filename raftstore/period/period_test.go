@@ -12,3 +12,12 @@ func TestLeftIsPositiveAndAtMostOnePeriod(t *testing.T) {
 		}
 	}
 }
+
+func TestBackoffDoublesUpToMax(t *testing.T) {
+	b := Backoff{Min: 3, Max: 20}
+	for i, want := range []time.Duration{3, 6, 12, 20, 20} {
+		if got := b.Next(); got != want {
+			t.Errorf("delay %d: got %v, want %v", i, got, want)
+		}
+	}
+}

@@ -8,6 +8,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"codis/raftstore/period"
 )
 
 const (
@@ -33,7 +35,7 @@ type Failures struct {
 }
 
 type failure struct {
-	count int
+	delay time.Duration
 	last  time.Time
 }
 
@@ -47,11 +49,12 @@ func (f *Failures) Next(addr string, now time.Time) time.Duration {
 	defer f.mu.Unlock()
 	seen := f.hosts[host]
 	if now.Sub(seen.last) > forgiveAfter {
-		seen.count = 0
+		seen.delay = 0
 	}
 	if f.hosts == nil || len(f.hosts) >= maxRemembered {
 		f.hosts = make(map[string]failure)
 	}
-	f.hosts[host] = failure{count: seen.count + 1, last: now}
-	return min(firstDelay<<min(seen.count, 10), maxDelay)
+	delay := period.Backoff{Min: firstDelay, Max: maxDelay}.After(seen.delay)
+	f.hosts[host] = failure{delay: delay, last: now}
+	return delay
 }

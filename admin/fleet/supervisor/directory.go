@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+
+	"codis/admin/internal/atomicfile"
 )
 
 // directory is the absolute path of one server's files. It is the only record of the server's process, so that any
@@ -49,16 +51,11 @@ func (d directory) read(name string) string {
 
 // write replaces a file atomically.
 func (d directory) write(name, text string) error {
-	f, err := os.CreateTemp(string(d), name+".*")
+	temp, err := os.CreateTemp(string(d), name+".*") // not a name that the journal's cleanup could remove meanwhile
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name())
-	_, err = f.WriteString(text)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	return os.Rename(f.Name(), d.path(name))
+	return atomicfile.Commit(temp, d.path(name), atomicfile.From(strings.NewReader(text)))
 }
 
 // lacksData reports whether a server would certainly start empty.

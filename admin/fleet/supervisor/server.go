@@ -11,6 +11,7 @@ import (
 
 	"codis/migrate/position"
 	"codis/migrate/redis"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/resp"
 )
@@ -209,7 +210,7 @@ func (v *server) inspect(s *topology.State, m topology.ManagedServer, release Re
 }
 
 func (v *server) start(ctx context.Context, s *topology.State, m topology.ManagedServer) error {
-	v.started, v.backoff = time.Now(), min(max(2*v.backoff, minBackoff), maxBackoff)
+	v.started, v.backoff = time.Now(), period.Backoff{Min: minBackoff, Max: maxBackoff}.After(v.backoff)
 	v.tlsStamp, v.signs.oomKills = v.cfg.tlsStamp(), oomKills()
 	binary, conf, err := v.prepare(ctx, s, m)
 	if err != nil {

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"codis/raftstore/period"
 )
 
 // stoppedFile keeps a running node from restarting its servers. It is empty, so that it can be created on a full disk.
@@ -60,9 +62,7 @@ func stopAll(ctx context.Context, root string, grace time.Duration) (int, error)
 		if count = max(count, len(names)); len(names) == 0 {
 			return count, err
 		}
-		select {
-		case <-time.After(busyInterval): // poll, because only a parent can wait for a process to exit
-		case <-ctx.Done():
+		if period.Sleep(ctx, busyInterval) != nil { // poll, because only a parent can wait for a process to exit
 			return count, errors.Join(err, fmt.Errorf("server %s is still running: %s", names[0], directory(filepath.Join(root, names[0])).logTail()))
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"codis/migrate/failover"
 	"codis/migrate/redis"
 	"codis/migrate/writefence"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/bytesize"
 )
@@ -193,9 +194,7 @@ func (im *Importer) awaitReady(ctx context.Context, handovers []handover) error 
 			logged = time.Now()
 			im.Log.Info("import is waiting", "for", strings.Join(waits, "; "))
 		}
-		select {
-		case <-time.After(cutOverPoll): // poll, because the servers send no notification
-		case <-ctx.Done():
+		if period.Sleep(ctx, cutOverPoll) != nil { // poll, because the servers send no notification
 			return cutOverBlocked(waits)
 		}
 	}

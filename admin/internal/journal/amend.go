@@ -1,7 +1,6 @@
 package journal
 
 import (
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -9,6 +8,7 @@ import (
 
 	"codis/admin/fleet/supervisor"
 	"codis/admin/internal/aof"
+	"codis/admin/internal/atomicfile"
 	"codis/raftstore/topology"
 )
 
@@ -28,7 +28,7 @@ func (s *Store) Amend(m topology.ManagedServer, release supervisor.Release) erro
 	s.mu.Lock() // so that no segment has only some of the new files
 	defer s.mu.Unlock()
 	for _, path := range paths {
-		if err := writeFile(path, func(w io.Writer) error { return replay.Amend(w, path, sizeOf(path)) }); err != nil {
+		if err := atomicfile.Write(path, func(w *os.File) error { return replay.Amend(w, path, sizeOf(path)) }); err != nil {
 			return err
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"codis/admin/fleet/supervisor"
 	"codis/admin/internal/aof"
+	"codis/admin/internal/atomicfile"
 	"codis/migrate/position"
 	"codis/migrate/rdb"
 	"codis/raftstore/topology"
@@ -305,7 +306,7 @@ func (f *files) cut(d *damage) error {
 
 // copyPart writes a range of bytes of one file to another, which may replace the first.
 func copyPart(from, to string, start, end int64) error {
-	return writeFile(to, func(w io.Writer) error {
+	return atomicfile.Write(to, func(w *os.File) error {
 		if start == end {
 			return nil
 		}

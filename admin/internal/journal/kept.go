@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"codis/admin/fleet/supervisor"
+	"codis/admin/internal/atomicfile"
 	"codis/admin/internal/operation"
 	"codis/migrate/failover"
 	"codis/migrate/rdb"
@@ -79,7 +80,7 @@ func (s *Store) SetAside(server string, c Copy) (Copy, error) {
 		}
 	}
 	e.dir, e.copy = c.Path, &c
-	return c, errors.Join(syncDirectory(s.kept), syncDirectory(s.cfg.Dir))
+	return c, errors.Join(atomicfile.SyncDir(s.kept), atomicfile.SyncDir(s.cfg.Dir))
 }
 
 // Fetch keeps an RDB snapshot of any server, obtained over the replication protocol.
@@ -107,7 +108,7 @@ func (s *Store) Fetch(ctx context.Context, o failover.Overwrite) (Copy, error) {
 		if err != nil {
 			return err
 		}
-		return writeFile(filepath.Join(dir, "dump.rdb"), func(w io.Writer) error {
+		return atomicfile.Write(filepath.Join(dir, "dump.rdb"), func(w *os.File) error {
 			_, err := rdb.Check(io.TeeReader(snapshot, w), size)
 			return err
 		})

@@ -3,7 +3,6 @@ package journal
 import (
 	"cmp"
 	"errors"
-	"io"
 	"maps"
 	"os"
 	"path/filepath"
@@ -11,6 +10,7 @@ import (
 	"time"
 
 	"codis/admin/internal/aof"
+	"codis/admin/internal/atomicfile"
 	"codis/raftstore/topology"
 )
 
@@ -201,7 +201,7 @@ func writeManifest(dir string, names []string) error {
 	if names[0] == aof.Single {
 		return nil
 	}
-	return writeFile(filepath.Join(dir, aof.Manifest), func(w io.Writer) error {
+	return atomicfile.Write(filepath.Join(dir, aof.Manifest), func(w *os.File) error {
 		_, err := w.Write(aof.FormatManifest(names))
 		return err
 	})

@@ -11,7 +11,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -24,6 +23,7 @@ import (
 	"time"
 
 	"codis/admin/fleet/supervisor"
+	"codis/admin/internal/atomicfile"
 	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
@@ -181,7 +181,7 @@ func create(dir string, fill func(dir string) error) error {
 	if err := os.Rename(partial, dir); err != nil {
 		return err
 	}
-	return errors.Join(syncDirectory(root), syncDirectory(filepath.Dir(root)))
+	return errors.Join(atomicfile.SyncDir(root), atomicfile.SyncDir(filepath.Dir(root)))
 }
 
 // link makes hard links in one directory to the named files of another, unless they exist.
@@ -207,28 +207,7 @@ func readRecord(path string, record any) (ok bool) {
 }
 
 func writeRecord(path string, record any) error {
-	return writeFile(path, func(w io.Writer) error { return json.NewEncoder(w).Encode(record) })
-}
-
-// writeFile creates or replaces a file atomically and durably. Other links to a replaced file keep its content.
-func writeFile(path string, write func(io.Writer) error) error {
-	f, err := os.CreateTemp(filepath.Dir(path), "temp-*")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name())
-	if err := errors.Join(write(f), f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	return errors.Join(os.Rename(f.Name(), path), syncDirectory(filepath.Dir(path)))
-}
-
-func syncDirectory(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
+	return atomicfile.Write(path, func(w *os.File) error { return json.NewEncoder(w).Encode(record) })
 }
 
 func subdirectories(dir string) (names []string) {

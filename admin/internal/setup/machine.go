@@ -16,6 +16,7 @@ import (
 
 	"codis/admin/config"
 	"codis/admin/fleet/supervisor"
+	"codis/admin/internal/atomicfile"
 	"codis/admin/textfile"
 	"codis/raftstore"
 )
@@ -267,34 +268,32 @@ type file struct {
 
 // write creates a missing directory, or replaces a file atomically.
 func (f file) write(owner *credential) error {
-	path := f.path
 	if f.mode.IsDir() {
-		if _, err := os.Stat(path); err == nil && !f.writable {
+		if _, err := os.Stat(f.path); err == nil && !f.writable {
 			return nil
 		}
-		if err := os.MkdirAll(path, 0o755); err != nil {
+		if err := os.MkdirAll(f.path, 0o755); err != nil {
 			return err
 		}
-	} else {
-		out, err := os.CreateTemp(filepath.Dir(path), ".codis-")
-		if err != nil {
-			return err
-		}
-		path = out.Name()
-		defer os.Remove(path)
-		_, err = out.WriteString(f.text)
-		if err := errors.Join(err, out.Sync(), out.Close()); err != nil {
-			return err
-		}
+		return f.setAccess(f.path, owner)
 	}
-	err := os.Chmod(path, f.mode.Perm())
-	if owner != nil && f.writable {
-		err = errors.Join(err, os.Chown(path, owner.uid, owner.gid))
-	} else if owner != nil {
-		err = errors.Join(err, os.Chown(path, 0, owner.gid))
-	}
-	if err != nil || path == f.path {
+	temp, err := os.CreateTemp(filepath.Dir(f.path), ".codis-") // cron and systemd ignore hidden files
+	if err != nil {
 		return err
 	}
-	return os.Rename(path, f.path)
+	return atomicfile.Commit(temp, f.path, func(out *os.File) error {
+		_, err := out.WriteString(f.text)
+		return errors.Join(err, f.setAccess(out.Name(), owner))
+	})
+}
+
+// setAccess gives path the file's mode and owner.
+func (f file) setAccess(path string, owner *credential) error {
+	if err := os.Chmod(path, f.mode.Perm()); err != nil || owner == nil {
+		return err
+	}
+	if f.writable {
+		return os.Chown(path, owner.uid, owner.gid)
+	}
+	return os.Chown(path, 0, owner.gid)
 }

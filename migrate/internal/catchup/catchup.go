@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"codis/migrate/stream"
+	"codis/raftstore/period"
 )
 
 var (
@@ -63,7 +64,7 @@ func (round Round) Run(ctx context.Context) (Result, error) {
 		if r, err := round(ctx); !errors.Is(err, ErrRetry) {
 			return r, err
 		}
-		if err := Sleep(ctx, RetryDelay); err != nil {
+		if err := period.Sleep(ctx, RetryDelay); err != nil {
 			return Result{}, err
 		}
 	}
@@ -157,16 +158,6 @@ func Parallel(ctx context.Context, stages ...func(context.Context) error) error 
 	}
 	running.Wait()
 	return context.Cause(ctx)
-}
-
-// Sleep waits for d, or returns the cause of ctx if that is done first.
-func Sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }
 
 // Send sends v, or returns the cause of ctx if that is done first.

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"codis/raftstore/period"
 )
 
 func TestConvergeStopsOrRaisesTheBudget(t *testing.T) {
@@ -32,7 +34,7 @@ func TestConvergeStopsOrRaisesTheBudget(t *testing.T) {
 				if rounds++; cost == 0 {
 					return Result{}, ErrRetry
 				}
-				return Result{Cost: cost, Blame: tc.blame}, Sleep(ctx, tc.took)
+				return Result{Cost: cost, Blame: tc.blame}, period.Sleep(ctx, tc.took)
 			})
 			if !errors.Is(err, tc.want) || rounds != tc.rounds || l.Budget != tc.budget {
 				t.Errorf("%s: got %v after %d rounds with budget %d, want %v, %d, %d", name, err, rounds, l.Budget, tc.want, tc.rounds, tc.budget)

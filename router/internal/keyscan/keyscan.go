@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"codis/migrate/fence"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 	"codis/router/internal/cursor"
 	"codis/router/internal/routing"
@@ -103,10 +104,8 @@ func (r Reader) stableTable(ctx context.Context) (*routing.Table, error) {
 		if r.Stable(t) {
 			return t, nil
 		}
-		select {
-		case <-ctx.Done():
+		if period.Sleep(ctx, 100*time.Millisecond) != nil {
 			return nil, ctx.Err()
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
