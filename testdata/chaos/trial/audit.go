@@ -2,13 +2,19 @@ package trial
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"io"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
 
 	"codis/migrate/fence"
+	"codis/raftstore/topology"
 	"codis/router/resp"
+	"codis/testdata/chaos/driver"
 )
 
 // dbKey identifies a key in a database.
@@ -17,39 +23,64 @@ type dbKey struct {
 	key string
 }
 
-// audit checks every key on every master. Each key must be expected, exist only in the group that owns its slot, and have the right
-// value and expiry.
-func (t *trial) audit(ctx context.Context) {
+// layout says on which server each key belongs.
+type layout struct {
+	owners  map[int]int
+	masters map[int]masterStatus
+	rules   *topology.State
+}
+
+func (s *site) layout(ctx context.Context) (l layout, err error) {
+	var errs [3]error
+	l.owners, errs[0] = s.owners(ctx)
+	l.masters, errs[1] = s.masters(ctx)
+	l.rules, errs[2] = s.rules(ctx)
+	return l, errors.Join(errs[:]...)
+}
+
+func (l layout) equal(o layout) bool {
+	return maps.Equal(l.owners, o.owners) && maps.Equal(l.masters, o.masters) && reflect.DeepEqual(l.rules.Rules, o.rules.Rules)
+}
+
+// audit checks that the keys are where l says. It reads the masters directly, so a key that moves meanwhile looks lost. If the layout
+// has changed or a server could not be read, audit therefore records nothing and returns an error.
+func (t *trial) audit(ctx context.Context, l layout) error {
 	t.rec.event("audit")
-	owners, err := t.site.owners(ctx)
+	findings, err := t.auditKeys(ctx, l)
 	if err != nil {
-		t.rec.found(Wrong, nil, "audit: %v", err)
-		return
+		return err
 	}
-	s, err := t.site.rules(ctx)
-	if err != nil {
-		t.rec.found(Wrong, nil, "audit: %v", err)
-		return
+	if now, err := t.site.layout(ctx); err != nil {
+		return err
+	} else if !now.equal(l) {
+		return errors.New("a cutover or failover happened during the audit")
 	}
-	t.placement = s.Placement()
-	defer func() {
-		if now, err := t.site.owners(ctx); err == nil && !maps.Equal(now, owners) {
-			t.rec.found(Wrong, nil, "slots migrated during the audit, so its findings about them are unreliable")
-		}
-	}()
+	for _, f := range findings {
+		t.rec.found(f.Kind, f.History, "%s", f.Text)
+	}
+	return nil
+}
+
+// auditKeys checks every key on every master. Each key must be expected, exist only in the group that owns its slot, and have the
+// right value and expiry.
+func (t *trial) auditKeys(ctx context.Context, l layout) ([]driver.Finding, error) {
+	defer func(rec *recorder) { t.rec = rec }(t.rec)
+	t.rec = &recorder{begin: t.rec.begin, out: io.Discard, counts: t.rec.counts}
+	t.placement = l.rules.Placement()
 	found := map[dbKey]int{}
 	for _, g := range t.site.groups {
 		for _, db := range databases {
-			if err := t.auditGroup(ctx, g, db, owners, found); err != nil {
-				t.rec.found(Wrong, nil, "audit of group %d, database %d: %v", g.id, db, err)
+			if err := t.auditGroup(ctx, g, db, l.owners, found); err != nil {
+				return nil, fmt.Errorf("scan group %d, database %d: %w", g.id, db, err)
 			}
 		}
 	}
 	for _, db := range databases {
-		if err := t.auditValues(ctx, db, owners, found); err != nil {
-			t.rec.found(Wrong, nil, "audit of database %d: %v", db, err)
+		if err := t.auditValues(ctx, db, l.owners, found); err != nil {
+			return nil, fmt.Errorf("read database %d: %w", db, err)
 		}
 	}
+	return t.rec.findings, nil
 }
 
 func (t *trial) dialMaster(ctx context.Context, g *group, db int) (*resp.Client, error) {

@@ -51,3 +51,11 @@ func (t *trial) report() driver.Report {
 	r.Counts["moves"], r.Counts["faults"], r.Counts["switchovers"], r.Counts["failovers"] = moves, faults, switchovers, failovers
 	return r
 }
+
+// inconclusive returns the report of a run whose keys could not be audited. The run fails, and its summary has no count of lost writes.
+func (t *trial) inconclusive(why error) driver.Report {
+	t.rec.found(Wrong, nil, "the keys could not be audited: %v", why)
+	r := t.report()
+	r.Summary = fmt.Sprintf("trial seed=%d is inconclusive, and counts no lost writes: %v", t.opt.Seed, why)
+	return r
+}

@@ -173,11 +173,16 @@ func play(ctx context.Context, l *lab.Lab, o Options) (report driver.Report, err
 		return report, err
 	}
 	t.promotions = t.watch.promotions(t.site)
+	final, err := t.site.layout(ctx)
 	if !quiet {
-		t.rec.found(Wrong, nil, "the keys were not audited, because a cutover or failover during the audit would make them look lost")
-		return t.report(), nil
+		err = errors.New("the cluster did not settle")
 	}
-	t.audit(ctx)
+	if err == nil {
+		err = t.audit(ctx, final)
+	}
+	if err != nil {
+		return t.inconclusive(err), nil
+	}
 	t.checkRegisters(l.Dir)
 	if err := t.checkObjects(ctx); err != nil {
 		return report, err

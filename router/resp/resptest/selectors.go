@@ -1,0 +1,26 @@
+package resptest
+
+import "testing"
+
+// The selectors tell testdata/runner when and how to run a test. Call them first in the test, and Long last among them, because it
+// does not return under -short.
+
+// Long leaves a test to make test-all. Use it if the test takes more than a few seconds, or needs a program other than Redis.
+func Long(tb testing.TB) {
+	if tb.Helper(); testing.Short() {
+		tb.Skip("a long test")
+	}
+}
+
+// Deadlines is like Long, for a test whose nodes must meet their default deadlines. It runs after the tests that compile or compute.
+func Deadlines(tb testing.TB) {
+	tb.Helper()
+	tb.Attr("deadlines", "true")
+	Long(tb)
+}
+
+// EveryServer makes make test-all run a test on each server version, instead of on one.
+func EveryServer(tb testing.TB) { tb.Attr("every-server", "true") }
+
+// Race makes make test-all repeat a test with the race detector. Use it where goroutines share much state.
+func Race(tb testing.TB) { tb.Attr("race", "true") }
