@@ -153,25 +153,8 @@ func (b *bench) move(ctx context.Context, to int) (time.Duration, error) {
 
 func (b *bench) moveSlots(ctx context.Context, first, last, to int) (time.Duration, error) {
 	begin := time.Now()
-	id, err := query(ctx, b.nodes[0], "CODIS.MIGRATE", strconv.Itoa(first), strconv.Itoa(last), strconv.Itoa(to+1))
-	if err != nil {
-		return 0, err
-	}
-	job := id.Text()
-	for {
-		reply, err := query(ctx, b.nodes[0], "CODIS.JOB", job, "WAIT", "60")
-		if err != nil {
-			return 0, err
-		}
-		fields := lab.Fields(reply)
-		switch fields["state"] {
-		case "done":
-			return time.Since(begin), nil
-		case "running":
-		default:
-			return 0, fmt.Errorf("job %s is %s: %s", job, fields["state"], fields["reason"])
-		}
-	}
+	err := lab.RunJob(ctx, b.nodes[0], "CODIS.MIGRATE", strconv.Itoa(first), strconv.Itoa(last), strconv.Itoa(to+1))
+	return time.Since(begin), err
 }
 
 // plainLoop copies all keys to the spare server and returns the duration. Like a simple migration tool, it calls MIGRATE with COPY

@@ -83,7 +83,7 @@ func (d dataset) measure(ctx context.Context, masters [2]*lab.Redis, pids []int,
 		return cost{}, err
 	}
 	pids = append(pids, masters[0].PID(), masters[1].PID())
-	before, err := totalCPU(pids)
+	before, err := lab.TotalCPU(pids...)
 	if err != nil {
 		return cost{}, err
 	}
@@ -102,25 +102,9 @@ func (d dataset) measure(ctx context.Context, masters [2]*lab.Redis, pids []int,
 	if extra := keys[0].Int + keys[1].Int - int64(d.keys); extra < 0 || extra > reservedKeys {
 		return cost{}, fmt.Errorf("the masters have %d and %d of %d keys", keys[0].Int, keys[1].Int, d.keys)
 	}
-	after, err := totalCPU(pids)
+	after, err := lab.TotalCPU(pids...)
 	moved := float64(keys[1].Int)
 	return cost{moved / took.Seconds(), (after - before).Seconds() * 1e6 / moved}, err
-}
-
-// totalCPU includes finished child processes, because Valkey migrates from a fork.
-func totalCPU(pids []int) (sum time.Duration, err error) {
-	for _, pid := range pids {
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-		if err != nil {
-			return 0, err
-		}
-		_, rest, _ := strings.Cut(string(stat), ") ")
-		for _, field := range strings.Fields(rest)[11:15] { // utime, stime, cutime and cstime, see proc(5)
-			ticks, _ := strconv.Atoi(field)
-			sum += time.Duration(ticks) * 10 * time.Millisecond
-		}
-	}
-	return sum, nil
 }
 
 // inLab runs a measurement with a fresh set of processes.
@@ -157,7 +141,7 @@ func scaleRow(ctx context.Context, o options, d dataset) ([]string, error) {
 		if err != nil {
 			return cost{}, err
 		}
-		return d.measure(ctx, r.masters, nil, func() (time.Duration, error) { return r.moveUpTo(ctx, 8191) })
+		return d.measure(ctx, [2]*lab.Redis{r.masters[0].Redis, r.masters[1].Redis}, nil, func() (time.Duration, error) { return r.moveUpTo(ctx, 8191) })
 	}
 	for range o.rounds {
 		for i, measure := range []func(*bench) (cost, error){codis, valkey} {

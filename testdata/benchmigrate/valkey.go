@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"strconv"
 	"strings"
 	"time"
 
@@ -15,8 +14,7 @@ import (
 // valkeyCluster is a Valkey 9 cluster of two masters, which migrates the same keys with its atomic slot migration.
 type valkeyCluster struct {
 	*bench  // the same keys and traffic, but cluster-aware clients
-	masters [2]*lab.Redis
-	ids     [2]string
+	masters []*lab.Valkey
 	at      int // the index of the master that has the slots
 
 	quiet, busy  []float64 // keys/s
@@ -24,47 +22,13 @@ type valkeyCluster struct {
 }
 
 func (b *bench) startValkey(ctx context.Context) (*valkeyCluster, error) {
+	masters, err := b.lab.StartValkeyCluster(ctx, lab.ValkeySpec{Path: b.valkey, Servers: 2, Owners: 1, More: []string{"--enable-debug-command", "local"}})
+	if err != nil {
+		return nil, err
+	}
 	own := *b
-	r := &valkeyCluster{bench: &own}
+	r := &valkeyCluster{bench: &own, masters: masters}
 	r.open = r.dial
-	first := 0 // the cluster bus port of the first master
-	for i := range r.masters {
-		bus, err := lab.FreePort()
-		if err != nil {
-			return nil, err
-		}
-		s, err := b.lab.StartRedis(ctx, lab.RedisSpec{Name: fmt.Sprintf("valkey %d", i+1), Path: b.valkey, More: []string{
-			"--enable-debug-command", "local", "--cluster-enabled", "yes", "--cluster-port", strconv.Itoa(bus), "--cluster-allow-replica-migration", "no"}})
-		if err != nil {
-			return nil, err
-		}
-		r.masters[i] = s
-		id, err := query(ctx, s.Addr, "CLUSTER", "MYID")
-		if err != nil {
-			return nil, err
-		}
-		r.ids[i] = id.Text()
-		cmds := [][]string{{"CLUSTER", "SET-CONFIG-EPOCH", strconv.Itoa(i + 1)}, {"CLUSTER", "ADDSLOTSRANGE", "0", "16383"}}
-		if i == 1 {
-			cmds[1] = []string{"CLUSTER", "MEET", "127.0.0.1", strconv.Itoa(r.masters[0].Port), strconv.Itoa(first)}
-		}
-		first = bus
-		for _, cmd := range cmds {
-			if _, err := query(ctx, s.Addr, cmd...); err != nil {
-				return nil, err
-			}
-		}
-	}
-	for _, s := range r.masters {
-		for ready := false; !ready; lab.Sleep(ctx, 50*time.Millisecond) {
-			info, err := query(ctx, s.Addr, "CLUSTER", "INFO")
-			if err != nil {
-				return nil, err
-			}
-			fields := resp.ParseInfo(info.Text())
-			ready = fields["cluster_state"] == "ok" && fields["cluster_known_nodes"] == "2"
-		}
-	}
 	return r, r.write(ctx, r.masters[0].Addr)
 }
 
@@ -91,32 +55,16 @@ func (r *valkeyCluster) measure(ctx context.Context) error {
 
 // move migrates all slots to the other master, and returns the duration.
 func (r *valkeyCluster) move(ctx context.Context) (time.Duration, error) {
-	return r.moveUpTo(ctx, 16383)
+	return r.moveUpTo(ctx, lab.ValkeySlots-1)
 }
 
 func (r *valkeyCluster) moveUpTo(ctx context.Context, last int) (time.Duration, error) {
-	from, to := r.masters[r.at].Addr, 1-r.at
 	begin := time.Now()
-	if _, err := query(ctx, from, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", strconv.Itoa(last), "NODE", r.ids[to]); err != nil {
+	if err := r.masters[r.at].Migrate(ctx, last, r.masters[1-r.at]); err != nil {
 		return 0, err
 	}
-	for ; ctx.Err() == nil; lab.Sleep(ctx, 5*time.Millisecond) {
-		list, err := query(ctx, from, "CLUSTER", "GETSLOTMIGRATIONS")
-		if err != nil {
-			return 0, err
-		}
-		if len(list.Array) == 0 {
-			continue
-		}
-		switch fields := lab.Fields(list.Array[0]); fields["state"] {
-		case "success":
-			r.at = to
-			return time.Since(begin), nil
-		case "failed", "cancelled":
-			return 0, fmt.Errorf("migration %s: %s", fields["state"], fields["message"])
-		}
-	}
-	return 0, ctx.Err()
+	r.at = 1 - r.at
+	return time.Since(begin), nil
 }
 
 // dial returns a client that follows MOVED redirections.

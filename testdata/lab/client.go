@@ -2,6 +2,7 @@ package lab
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"codis/router/resp"
@@ -43,5 +44,27 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 		return false
 	case <-time.After(d):
 		return true
+	}
+}
+
+// RunJob sends a node a command that starts a job, and waits until the job is done.
+func RunJob(ctx context.Context, addr string, cmd ...string) error {
+	const timeout = 5 * time.Minute
+	id, err := Do(ctx, addr, timeout, cmd...)
+	if err != nil {
+		return err
+	}
+	for {
+		reply, err := Do(ctx, addr, timeout, "CODIS.JOB", id.Text(), "WAIT", "60")
+		if err != nil {
+			return err
+		}
+		switch fields := Fields(reply); fields["state"] {
+		case "done":
+			return nil
+		case "running":
+		default:
+			return fmt.Errorf("job %s is %s: %s", id.Text(), fields["state"], fields["reason"])
+		}
 	}
 }

@@ -56,3 +56,20 @@ func cpuTicks(pid int) (time.Duration, error) {
 	}
 	return time.Duration(ticks) * 10 * time.Millisecond, nil
 }
+
+// TotalCPU returns the CPU time of the processes and of the children that they have reaped, such as the fork from which Valkey
+// migrates slots. Its resolution is 10 ms.
+func TotalCPU(pids ...int) (sum time.Duration, err error) {
+	for _, pid := range pids {
+		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+		if err != nil {
+			return 0, err
+		}
+		_, rest, _ := strings.Cut(string(stat), ") ")
+		for _, field := range strings.Fields(rest)[11:15] { // utime, stime, cutime and cstime, see proc(5)
+			ticks, _ := strconv.Atoi(field)
+			sum += time.Duration(ticks) * 10 * time.Millisecond
+		}
+	}
+	return sum, nil
+}
