@@ -126,9 +126,10 @@ fuzz: deps ## Run every fuzz target for FUZZTIME
 	@set -e; for pkg in $$(go list ./...); do for f in $$(go test -list '^Fuzz' $$pkg | grep '^Fuzz' || true); do \
 		echo "$$pkg $$f"; go test -run '^$$' -fuzz "^$$f$$" -fuzztime $(FUZZTIME) $$pkg; done; done
 
-bench: build deps ## Benchmark Codis against Redis, twemproxy and HAProxy
+bench: build deps ## Benchmark Codis against Redis, twemproxy, HAProxy and Valkey's cluster mode
 	testdata/install.sh nutcracker haproxy
-	go run ./testdata/bench --codis bin/codis $(ARGS)
+	testdata/servers.sh bin/servers valkey-9
+	go run ./testdata/bench --codis bin/codis --valkey bin/servers/valkey-9/redis-server $(ARGS)
 
 bench-migrate: build deps ## Benchmark slot migration against a MIGRATE loop and Valkey 9 (needs 8 GB; SCALE= skips the large data sets)
 	testdata/servers.sh bin/servers valkey-9

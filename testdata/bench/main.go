@@ -1,7 +1,7 @@
 // Command bench compares codis with twemproxy, with a direct connection to Redis and, for TLS clients, with HAProxy. The targets
 // alternate within one run and the report shows medians over several rounds, so that the ratios hold on a noisy machine.
 // redis-benchmark generates the load, and CPU time comes from the kernel's accounting of the proxy process. bench starts every
-// target itself, on free loopback ports.
+// target itself, on free loopback ports. With --valkey, it also compares a Codis cluster with Valkey's cluster mode under an open-loop load.
 //
 //	go run ./testdata/bench [--rounds 3] [--only get-p1,set-p16] [--proxies twemproxy,codis] [--markdown]
 package main
@@ -27,6 +27,8 @@ type options struct {
 	loops       int
 	idle        int
 	keys        int
+	rate        int
+	valkey      string
 	baseline    string
 	only        string
 	proxies     string
@@ -48,7 +50,9 @@ func parseFlags(args []string) (options, error) {
 	f.IntVar(&o.clients, "clients", 50, "connections of the load")
 	f.IntVar(&o.loops, "loops", 1, "event loops of codis")
 	f.IntVar(&o.idle, "idle", 10_000, "idle connections")
-	f.IntVar(&o.keys, "keys", 1_000_000, "keys of journal-rewind")
+	f.IntVar(&o.keys, "keys", 1_000_000, "keys of journal-rewind and valkey")
+	f.IntVar(&o.rate, "rate", 4000, "requests per second of the workload valkey")
+	f.StringVar(&o.valkey, "valkey", "", "server binary of Valkey 9 or later, for the workload valkey")
 	f.StringVar(&o.baseline, "baseline", "", "codis binary of another version, with which journal-cost compares")
 	f.StringVar(&o.only, "only", "", "comma list of workloads or their prefixes, see --list")
 	f.StringVar(&o.proxies, "proxies", "direct,twemproxy,haproxy,constant,codis", "comma list of what to measure")
@@ -63,8 +67,8 @@ func parseFlags(args []string) (options, error) {
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
-	if o.rounds < 1 || o.requests < 1000 || o.clients < 1 {
-		return o, errors.New("--rounds and --clients must be at least 1, --requests at least 1000")
+	if o.rounds < 1 || o.requests < 1000 || o.clients < 1 || o.rate < 1 || o.keys < 1 {
+		return o, errors.New("--rounds, --clients, --rate and --keys must be at least 1, --requests at least 1000")
 	}
 	for _, p := range o.proxyList() {
 		if !slices.Contains([]string{direct, twemproxy, haproxy, constant, codis}, p) {
@@ -102,6 +106,7 @@ func run(ctx context.Context, args []string) error {
 		fmt.Printf("%-12s %s\n", fairnessName, fairnessTitle)
 		fmt.Printf("%-12s %s\n", hotName, hotTitle)
 		fmt.Printf("%-12s %s\n", lightName, lightTitle)
+		fmt.Printf("%-12s %s\n", valkeyName, valkeyTitle)
 		for _, w := range controlWorkloads {
 			fmt.Printf("%-12s %s\n", w.name(), w.title())
 		}
@@ -184,6 +189,11 @@ func run(ctx context.Context, args []string) error {
 			if err := b.measureJournal(ctx, w, &r); err != nil {
 				return fmt.Errorf("%s: %w", w.name, err)
 			}
+		}
+	}
+	if o.wants(valkeyName) && slices.Contains(o.proxyList(), codis) {
+		if err := b.measureValkey(ctx, &r); err != nil {
+			return fmt.Errorf("%s: %w", valkeyName, err)
 		}
 	}
 	return r.write(os.Stdout, o.markdown)

@@ -18,6 +18,7 @@ type report struct {
 	idle      []idleResult
 	hot       []hotResult
 	control   lab.Table
+	valkey    lab.Table
 }
 
 type row struct {
@@ -67,7 +68,7 @@ func (r *report) write(out io.Writer, markdown bool) error {
 		fmt.Fprintln(out, line)
 	}
 	fmt.Fprintln(out)
-	for _, t := range []lab.Table{r.medianTable(), r.ratioTable(), r.limitTable(), r.idleTable(), r.hotTable(), r.control} {
+	for _, t := range []lab.Table{r.medianTable(), r.ratioTable(), r.limitTable(), r.idleTable(), r.hotTable(), r.control, r.valkey} {
 		if len(t) < 2 {
 			continue
 		}
