@@ -125,7 +125,7 @@ func (o *Ops) overview(ctx context.Context, who Caller, r infoRequest) (Overview
 		}
 	}
 	if room := v.Headroom.Memory; room != nil && slices.ContainsFunc(v.Warnings, func(w Warning) bool { return w.Group == room.Group && warning.LacksMemory(w) }) {
-		room.FullInSeconds, room.Command = nil, nil // only the problem knows which remedy works
+		room.FullInSeconds, room.Command = nil, nil // the group's warning has a more specific remedy
 	}
 	warning.Link(state, v.Warnings)
 	v.Health = warning.Health(v.Warnings)

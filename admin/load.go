@@ -76,8 +76,8 @@ func slotUse(s *topology.State, u router.Usage) (list []SlotUse) {
 // minBalancedRate is the number of requests per second and group below which the samples are too few to plan a rebalance.
 const minBalancedRate = 500
 
-// busySlot is the multiple of the average above which a slot's own rate is used. Smaller differences are mostly sampling error, and
-// would fragment the slot ranges.
+// busySlot is the multiple of the average slot's request rate above which a slot is busy. A rebalance uses the measured rate only for busy
+// slots, and treats a group's other slots as equal: their differences are mostly sampling error, and would fragment the slot ranges.
 const busySlot = 5
 
 // measureRequests returns each slot's requests per minute, as the input of a rebalance by load.
@@ -109,7 +109,7 @@ func (o *Ops) measureRequests(ctx context.Context, s *topology.State) (loads map
 	return loads, checks, nil
 }
 
-// spreadRest gives the slots of a group that have no load of their own equal parts of its remaining load.
+// spreadRest completes load.Slots. It divides the load that the existing entries do not account for equally among the group's other slots.
 func spreadRest(s *topology.State, group int, load topology.GroupLoad) {
 	var rest []int
 	for slot := range s.Slots {
@@ -124,8 +124,8 @@ func spreadRest(s *topology.State, group int, load topology.GroupLoad) {
 	}
 }
 
-// worthwhileMoves chooses between no moves, moving only busy slots, and the full plan. A larger plan must lower the highest load of any
-// group by 5%, because less could be sampling error, and may take most of a group's keys.
+// worthwhileMoves chooses between no moves, moving only busy slots, and the full plan. It prefers a larger plan only if that lowers the
+// busiest group's load by at least 5%. A smaller gain could be sampling error, and may require migrating most of a group's keys.
 func worthwhileMoves(s *topology.State, in topology.RebalanceInput, full []topology.SlotMove) (chosen []topology.SlotMove) {
 	var total int64
 	for _, load := range in.Load {

@@ -93,7 +93,8 @@ func samplePrefixes(ctx context.Context, s *topology.State, group int) (keyspace
 	return keyspace.MeasurePrefixes(ctx, survey)
 }
 
-// missesKeys reports whether a sample explains too little of a server's used_memory_dataset.
+// missesKeys reports whether a sample may have missed large keys: it has not measured every key, and its estimate is below 90% of dataset,
+// the server's used_memory_dataset.
 func missesKeys(u keyspace.Usage, dataset int64) bool {
 	return u.Total > min(u.Scanned, sampleKeys) && u.Bytes < dataset*9/10
 }
@@ -157,7 +158,7 @@ func (o *Ops) surveyMemory(ctx context.Context) {
 			}
 			if err != nil {
 				o.log.Debug("cannot measure the keys", "group", group, "error", err)
-				began = time.Now() // a timeout is no reason for a long rest
+				began = time.Now() // the duration of a failed survey must not delay the next one
 			}
 			o.surveys.store(group, u, time.Since(began))
 		}

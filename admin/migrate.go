@@ -85,7 +85,7 @@ type Plan struct {
 	Seconds int64                   `json:"duration_s" resp:"duration" doc:"Estimated duration in seconds, within the rate limits"`
 }
 
-// Share is a group's slot count before and after a job. It includes the group's load unless it balances by slots.
+// Share is a group's slot count before and after a job. It includes the group's load unless the job balances by slots.
 type Share struct {
 	ID        GroupID `json:"id"`
 	SlotsNow  int     `json:"slots_now"`

@@ -118,7 +118,7 @@ func withoutForce(err error) error {
 }
 
 const (
-	// minImbalance is the number of bytes that a scale always tolerates above the mean.
+	// minImbalance is the lowest value of ScaleInput.Tolerance, in bytes.
 	minImbalance = 1 << 20
 	// scaleSurveyTime limits the measurement for a scale, so that its step has time left for the preflight checks.
 	scaleSurveyTime = 40 * time.Second
@@ -146,7 +146,8 @@ func (o *Ops) scaleInput(ctx context.Context, s *topology.State, t topology.Task
 			in.Full = append(in.Full, id)
 		}
 	}
-	// Unequal slot counts are deliberate. Equal ones stay so in a nearly empty cluster, whose data says little about its future.
+	// If the groups have equal slot counts, tolerate more imbalance to keep them equal, because the data of a nearly empty cluster says little
+	// about its future distribution. Unequal counts were chosen deliberately, and get no such tolerance.
 	if slices.Max(counts)-slices.Min(counts) <= 1 && !hasLargeUnit(s, in.Load) {
 		in.Tolerance = max(minImbalance, slices.Min(limits)/20)
 	}
@@ -201,7 +202,8 @@ func (o *Ops) FleetOperations() fleet.Operations {
 			}
 			in := o.scaleInput(ctx, s, t)
 			moves, bySlots, err := topology.PlanScale(s, in)
-			if err != nil || (!bySlots || in.Load == nil) && hasRebalanced(s, t) { // sizes keep changing, so another plan would rarely be empty
+			mayNeverConverge := !bySlots || in.Load == nil
+			if err != nil || mayNeverConverge && hasRebalanced(s, t) { // sizes keep changing, so another plan would rarely be empty
 				return err == nil, err
 			}
 			moved, err := o.move(ctx, who, Preview{}, MoveOptions{Separate: t.Separate}, topology.JobCreate{Kind: topology.JobRebalance, Moves: moves}, nil, nil)

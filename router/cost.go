@@ -18,20 +18,22 @@ import (
 const (
 	// timedEvery is the server time that a session uses between two timed requests. Timing one costs the server about a microsecond.
 	timedEvery = int64(2 * time.Millisecond)
-	// minCost is a lower bound for the cost of a request, since TIME has microseconds.
+	// minCost is the lowest server time that a request is charged, in nanoseconds. TIME has a resolution of a microsecond, so a fast request
+	// can measure as 0.
 	minCost = 500
 	// costSamples is about the number of samples in the moving average.
 	costSamples = 8
 
-	// A session may queue fairWork on a shared connection, or the work of fairTrips round trips if that is more. The server
-	// then waits for a client that is alone during at most one of those round trips. maxFairWork guards against a round trip that was
-	// measured on a busy server.
+	// A session may queue requests worth fairWork of server time on a shared connection, or worth fairTrips times the round-trip time if that
+	// is more. A server with only this client is then idle for at most one round trip in fairTrips. maxFairWork caps the result, in case the
+	// round trip was measured while the server was busy.
 	fairWork    = int64(2 * time.Millisecond)
 	maxFairWork = int64(20 * time.Millisecond)
 	fairTrips   = 16
-	// firstDepth limits a pipeline until some of its own requests have been timed, since it may differ from the session's earlier requests.
+	// firstDepth is the maximum number of requests that a pipeline may queue until some of them have been timed. They may be much slower than
+	// the session's earlier requests.
 	firstDepth = 128
-	// depthValid is how long that measurement holds.
+	// depthValid is how long a pipeline may exceed firstDepth after one of its requests has been timed.
 	depthValid = int64(100 * time.Millisecond)
 )
 
@@ -43,7 +45,7 @@ type cost struct {
 	wait int64
 	// deepUntil is the time until which the session's pipeline may exceed firstDepth.
 	deepUntil int64
-	// commands has a bit for each command that the session has pipelined. Another command needs a new measurement.
+	// commands has a bit for each command that the session has pipelined. A command whose bit is not yet set resets deepUntil.
 	commands uint64
 	// resumeAt is the number of pending requests at which pauseShare ends.
 	resumeAt int
@@ -138,7 +140,7 @@ func (t *timing) send(b *backend, sign int64) *request {
 
 func (s *server) noteRoundTrip(nanos int64) { s.roundTrip = min(cmp.Or(s.roundTrip, nanos), nanos) }
 
-// finish records a measurement. limit guards against a step in a server's clock.
+// finish records a measurement. It caps the result at limit nanoseconds, in case a server's clock has jumped.
 func (t *timing) finish(limit int64) {
 	s, nanos := t.s, max(min(t.micros*1000, limit), minCost)
 	if s.used.ServerNanos += nanos; s.closed {
@@ -175,7 +177,8 @@ func (s *session) checkShare(b *backend, command uint16) {
 	}
 	depth := min(s.pending, b.fifo.len()) // at least the number of the session's requests on b
 	full := int64(depth)*s.cost.nanos >= min(max(fairWork, fairTrips*b.srv.roundTrip), maxFairWork)
-	if s.l.now >= s.cost.deepUntil && depth >= firstDepth-costSamples && b.canTime() {
+	needsSamples := s.l.now >= s.cost.deepUntil && depth >= firstDepth-costSamples
+	if needsSamples && b.canTime() {
 		s.cost.wait, full = 0, full || depth >= firstDepth
 	}
 	if full {

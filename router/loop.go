@@ -74,8 +74,8 @@ type loop struct {
 	// clients counts the use by user and client. reportedTraffic is the loop's traffic in bytes when all sessions last reported to it.
 	clients         stats.Clients
 	reportedTraffic uint64
-	// throttled lists the sessions that wait for each user's request rate, and under nil those that wait for user-max-connections.
-	// It is nil unless serveQuotas is scheduled.
+	// throttled holds, for each user, the sessions that wait because of user-max-requests. The key nil holds all sessions that wait because of
+	// user-max-connections. The map is non-nil only while a call of serveQuotas is scheduled.
 	throttled map[*users.Quota][]*session
 	// sampler collects hot keys for Usage.
 	sampler hotkeys.Sampler
@@ -103,7 +103,7 @@ type loop struct {
 	keys           []int
 	// inputOwner is the session whose input buffer holds nothing but the current request, see backend.writeWhole.
 	inputOwner *session
-	// timed is the session during dispatchTimed. timing is its measurement, once it has queued something.
+	// timed is the session whose dispatchTimed is running, or nil. timing is that call's measurement, or nil until it has queued a TIME.
 	timed  *session
 	timing *timing
 }

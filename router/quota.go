@@ -21,7 +21,7 @@ const (
 	seatWait = 10 * time.Second
 )
 
-// quota is a session's part in the limits of its user.
+// quota holds a session's state for enforcing the limits of its user.
 type quota struct {
 	// user is nil before authentication.
 	user *users.Quota
@@ -29,12 +29,12 @@ type quota struct {
 	rate int
 	// credit is the number of requests that the session has already been granted.
 	credit int
-	// seated is set if the connection counts toward user-max-connections. Otherwise it has waited for that since the time in since.
+	// seated is set once the connection has been admitted under user-max-connections. The field since is when it first tried.
 	seated bool
 	since  int64
 	// checked is set if each request must pass admitRequest.
 	checked bool
-	// pausedAt is the time up to which the current wait has been counted.
+	// pausedAt is the time up to which the current wait has been added to ThrottledNanos.
 	pausedAt int64
 }
 
@@ -92,7 +92,8 @@ func (s *session) admitRequest(args [][]byte) bool {
 	return false
 }
 
-// scheduleQuotas varies the interval, so that no loop is always the first to find that a user may send another request.
+// scheduleQuotas schedules a call of serveQuotas. The delay is random, because all loops share a user's tokens, and a loop that always ran
+// first would take them all.
 func (l *loop) scheduleQuotas() {
 	time.AfterFunc(quotaInterval/2+rand.N(quotaInterval), func() { l.post(l.serveQuotas) })
 }
@@ -118,7 +119,9 @@ func (l *loop) serveQuotas() {
 			s.quota.credit = (granted + len(line) - 1 - i) / len(line)
 			s.used.ThrottledNanos += l.now - s.quota.pausedAt
 			s.quota.pausedAt, s.active = l.now, l.now
-			if s.quota.credit > 0 || !s.quota.checked || user == nil && s.quota.seated || l.closer.draining {
+			gotSeat := user == nil && s.quota.seated
+			unlimited := !s.quota.checked
+			if s.quota.credit > 0 || unlimited || gotSeat || l.closer.draining {
 				s.unpause(pauseQuota)
 			} else {
 				still = append(line[:len(still)], s)

@@ -44,7 +44,7 @@ type request struct {
 	// parent is the split request that this is a part of, or nil. part is its index there.
 	parent *request
 	part   uint16
-	// headLen is the number of bytes in logged, or 0 for a request that the slow log omits.
+	// headLen is the number of valid bytes in logged.bytes, or 0 for a request that the slow log omits.
 	headLen uint8
 	// expected is the size that the backend's window assumes for the reply, or 0 if it does not count the request.
 	expected int32
@@ -71,8 +71,7 @@ type request struct {
 	// readonly is set if the request changes no data, so a late execution is harmless. isWait marks the internal requests that
 	// follow a batch of durable writes.
 	readonly, isWait bool
-	// transaction marks MULTI, EXEC and the commands between them. The field also is the number of additional writes that the reply
-	// acknowledges.
+	// transaction marks MULTI, EXEC and the commands between them.
 	transaction bool
 	// counted is set if the request is included in hotkeys.WriteCounts.
 	counted bool
@@ -82,7 +81,8 @@ type request struct {
 	anyKey bool
 	// timed is set if the request must be written together with the TIME before it.
 	timed bool
-	also  uint32
+	// also is the number of additional writes that the reply acknowledges.
+	also uint32
 	// values is the number of stored values that the reply may contain.
 	values uint32
 	// slots lists the slots in which the request counts as in flight.

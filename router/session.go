@@ -112,7 +112,7 @@ type session struct {
 	charged int
 	cost    cost
 	quota   quota
-	// used is what the connection has consumed, and reported is the part of it that loop.clients has.
+	// used is what the connection has consumed, and reported is the part of it that has been added to loop.clients.
 	used, reported stats.Use
 
 	sessionState

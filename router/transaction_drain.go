@@ -112,8 +112,8 @@ func (g *watchGate) check() {
 	g.drained = nil
 }
 
-// parkHeld parks the WATCH of each session that waits for another paused slot. That pause ends only with the state that the gate delays,
-// so the session could not finish in time.
+// parkHeld parks the WATCH of each session whose request is waiting for a paused slot, so that the gate does not wait for that session.
+// The session could not finish in time: its slot resumes only with a new cluster state, which the gate is delaying.
 func (g *watchGate) parkHeld() {
 	for _, srv := range g.l.servers {
 		for _, b := range srv.dedicated {

@@ -204,7 +204,7 @@ func (u *Usage) sort() {
 	})
 	u.Prefixes = u.Prefixes[:min(len(u.Prefixes), maxKeys)]
 	slices.SortFunc(u.Blockers, func(a, b Blocker) int { return cmp.Compare(b.RanMicros, a.RanMicros) })
-	// Every node that had to wait reports the request of a direct client.
+	// A blocker from a client that bypasses the nodes is reported by every node that it has delayed, so drop the duplicates.
 	u.Blockers = slices.CompactFunc(u.Blockers, func(a, b Blocker) bool { return a.RanMicros == b.RanMicros && a.Client == b.Client })
 	u.Blockers = u.Blockers[:min(len(u.Blockers), maxKeys)]
 }

@@ -56,7 +56,7 @@ func (s *session) identity() stats.Client {
 	return stats.Client{User: s.quota.user.Name, Name: name}
 }
 
-// report adds the session's use since the last call to the loop's counts. Requests thus write only to their session.
+// report adds the session's use since the last call to the loop's counts. Reporting in batches keeps map updates off the request path.
 func (s *session) report() {
 	if s.quota.user != nil && s.used != s.reported {
 		s.l.clients.Add(s.identity(), s.used.Minus(s.reported))

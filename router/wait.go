@@ -225,7 +225,8 @@ func (w *wait) onReply(b *backend, reply []byte, listed []routing.Replica) {
 	l.wake(w.q, reply)
 }
 
-// unblock ends the wait as if it had timed out, or with an error (CLIENT UNBLOCK). If a server does not cooperate, that takes up to waitStep.
+// unblock implements CLIENT UNBLOCK: it ends the wait as if it had timed out, or with an error. If the WAIT on a server cannot be
+// unblocked, the wait ends up to waitStep later.
 func (w *wait) unblock(withError bool) {
 	if withError {
 		w.refusal = []byte(unblockedText)

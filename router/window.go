@@ -12,11 +12,13 @@ const (
 // window limits the replies that a connection makes its server buffer. They count against maxmemory, so a burst of large ones evicts keys,
 // and they can exceed the server's client-output-buffer-limit. Further requests wait in backend.out.
 //
-// A reply's size is known only afterwards, so there are two limits. The expected sizes must fit the budget. In case they are wrong,
-// the number of values being read starts low, and doubles with each round trip for as long as requests wait, as in TCP's slow start.
-// It grows only as far as twice the budget would hold values of the largest recent size.
+// A reply's size is known only when it arrives, so there are two limits. First, the expected sizes of the outstanding replies must fit
+// into replyBudget. Second, in case those estimates are too low, the number of stored values being read is limited. That limit starts low,
+// and doubles with each round trip while requests are waiting, as in TCP's slow start. It stops growing when that many values of the
+// largest recent size would fill twice the budget.
 type window struct {
-	// admitted is the number of requests at the head of backend.fifo that may be sent. The last unwritten of them are still in backend.out.
+	// admitted is the number of requests at the head of backend.fifo that have been sent or may be sent. unwritten is the number of admitted
+	// requests that are still in backend.out.
 	admitted, unwritten int
 	// offset is the number of bytes at the start of backend.out that have been written.
 	offset int
@@ -95,7 +97,7 @@ func (b *backend) pop(size int) *request {
 	return q
 }
 
-// tick takes back the growth that the connection no longer uses.
+// tick lowers extra to the number of values that the connection has needed since the last tick, and decays largestValue.
 func (w *window) tick() {
 	w.extra, w.peak = min(w.extra, w.peak), w.values
 	w.largestValue = w.largestValue * 1023 / 1024

@@ -51,7 +51,7 @@ type Config struct {
 	// UsersConfirmed reports whether Ops.User is known to be up to date. It must not block. If it is nil, users are always
 	// confirmed.
 	UsersConfirmed func() bool
-	// SeriesFile keeps the charts' metrics across restarts. It may be empty.
+	// SeriesFile is the path of the file that keeps the charts' metrics across restarts. If it is "", they are not saved.
 	SeriesFile string
 	Logger     *slog.Logger
 }

@@ -12,10 +12,12 @@ import (
 // saveEvery is the number of samples between two saves. It bounds what a crash loses to five minutes.
 const saveEvery = 60
 
-// savedSeries is the content of Config.SeriesFile. Each array has the hour and then the day.
+// savedSeries is the content of Config.SeriesFile. In each array, index 0 holds the samples of the last hour, and index 1 those of the
+// last day.
 type savedSeries struct{ Nodes, Servers [2][]savedSample }
 
-// savedSample is a sample or a serverSample. Its slices tolerate metrics that another version appends.
+// savedSample is the stored form of a sample or a serverSample. It uses slices instead of arrays, so that a version with more or fewer
+// metrics can still read the file.
 type savedSample struct {
 	At            int64
 	Node, Cluster []float32

@@ -82,8 +82,9 @@ func (s *saver) fromJournal(ctx context.Context) (err error) {
 	return nil
 }
 
-// readWithExpired is like read, but also writes each key that has expired since, as an empty string whose TTL has passed. Otherwise
-// rewind --exact would take it for a newer key if it still exists.
+// readWithExpired is like read, but also writes a placeholder for each key that existed at the backup's time and has expired since: an
+// empty string whose TTL has passed. If the key still exists in the cluster, rewind --exact would otherwise conclude that it was created
+// after the backup.
 func (r *resharder) readWithExpired(ctx context.Context, t redis.Target, m *meter, version int, owned func(int, []byte) bool) error {
 	var expired []page
 	finish, err := Rewinding{}.readExpired(ctx, t, owned, func(p page) { expired = append(expired, p) })

@@ -31,7 +31,7 @@ type remoteLock struct {
 	ClusterID string `json:"cluster_id"`
 	// Files lists the objects to delete, since unfinished uploads are not listed.
 	Files []string `json:"files"`
-	// Manual is set for the upload of a command, which the leader does not coordinate.
+	// Manual is set if the upload is not a scheduled backup. The leader does not coordinate such uploads, so one may be running at any time.
 	Manual bool `json:"manual,omitempty"`
 }
 
@@ -154,7 +154,10 @@ func (c Config) takeRemote(ctx context.Context) (t Taken, err error) {
 func (c Config) removeInterrupted(ctx context.Context, folder bucket.Folder, cluster string) {
 	series, _ := remoteSeries(ctx, folder)
 	for _, b := range slices.DeleteFunc(series, remoteBackup.complete) {
-		if lock := b.owner(ctx); lock.ClusterID == cluster && (c.Scheduled && !lock.Manual || time.Since(Began(b.String())) > uploadLimit) {
+		lock := b.owner(ctx)
+		superseded := c.Scheduled && !lock.Manual
+		timedOut := time.Since(Began(b.String())) > uploadLimit
+		if lock.ClusterID == cluster && (superseded || timedOut) {
 			b.names = append(b.names, lock.Files...)
 			_ = b.remove(ctx, cluster)
 		}
@@ -194,8 +197,8 @@ func (c Config) upload(ctx context.Context, b remoteBackup, cluster string) erro
 	return b.Delete(ctx, lockFile)
 }
 
-// checkUploaded returns an error if a file other than tableFile is missing. A node that is cut off from the leader keeps uploading,
-// while its successor deletes that upload.
+// checkUploaded returns an error if a file other than tableFile is missing from the bucket. That can happen if this node is cut off from
+// the leader: the node that takes over the backup deletes this upload as interrupted.
 func (b remoteBackup) checkUploaded(ctx context.Context) error {
 	stored, err := b.List(ctx)
 	for _, name := range b.names {

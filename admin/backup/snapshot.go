@@ -234,8 +234,8 @@ func (s *snapshot) explain(err error) error {
 	return fmt.Errorf("save the snapshot of server %s: %w", s.source.Addr(), err)
 }
 
-// cannotSave returns the error for a source that has failed to fork or to save, as on a full disk. It excludes a replica, so that one
-// machine cannot prevent all backups.
+// cannotSave returns the error for a source that has failed to fork or to save, as on a full disk. If the source is a replica, cannotSave
+// excludes it and requests another attempt, so that one machine cannot prevent all backups.
 func (s *snapshot) cannotSave(err error) error {
 	if err = s.explain(err); s.source == s.master {
 		return err

@@ -116,7 +116,7 @@ func problemRows(w warning.Incident) [][]string {
 	}
 	for _, effect := range w.Effects {
 		parts := append([]string{effect.Cause}, effect.Observations()...)
-		if effect.Level == admin.LevelCritical && effect.Subject.Kind == "server" { // it may not be able to wait for the cause's remedy
+		if effect.Level == admin.LevelCritical && effect.Subject.Kind == "server" { // the server may need attention before the cause is fixed
 			parts = append(parts, effect.Remedy.Advice)
 		}
 		add("- "+strings.Join(parts, "; "), nil)

@@ -189,8 +189,8 @@ func (v View) memoryShare() (least int64) {
 	return least
 }
 
-// lazyFreeing returns the settings with which a cluster's first managed servers start. Otherwise deleting a large key would block all clients.
-// They are not the defaults, because an upgrade does not change running servers.
+// lazyFreeing returns the settings that make a server free values in the background, so that deleting a large key blocks no clients. They
+// are stored when a cluster gets its first managed servers. As defaults, they would also change the servers of an upgraded cluster.
 func lazyFreeing() map[string]string {
 	return map[string]string{"lazyfree-lazy-eviction": "yes", "lazyfree-lazy-expire": "yes", "lazyfree-lazy-user-del": "yes"}
 }

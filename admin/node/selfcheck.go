@@ -55,7 +55,9 @@ func (n *Node) recordLeaseOutages(ctx context.Context) {
 		}
 		s, id := n.store.State(), n.store.ID()
 		note, long := warning.LeaseOutage(id, lostAt, leasedAt.Sub(lostAt))
-		if lostAt = (time.Time{}); long && s.Nodes[id].Voter && s.Format >= topology.ProblemsFormat && s.Settings.Text("on-quorum-loss") != "serve" {
+		mayRecord := s.Nodes[id].Voter && s.Format >= topology.ProblemsFormat
+		rejectedWrites := s.Settings.Text("on-quorum-loss") != "serve"
+		if lostAt = (time.Time{}); long && mayRecord && rejectedWrites {
 			_, _ = n.store.Propose(ctx, topology.Command{Who: "node " + id, Body: note}) // best effort
 		}
 	})

@@ -115,7 +115,7 @@ type survey struct {
 	formats map[string]int
 	// measured is a former master's write loss that was measured but not yet committed to the state, or nil.
 	measured *topology.ForkMeasured
-	// contained reports that keep has found all writes of the server's AOF in the master's.
+	// contained is set by reconciler.keep if every write in the server's AOF is also in the master's AOF.
 	contained bool
 }
 

@@ -239,7 +239,8 @@ func (r *reconciler) keep(ctx context.Context, v *survey, a action, conn *resp.C
 	return err
 }
 
-// rebootTime is less than a machine needs to restart. A server that was back sooner has not lost the unsynced end of its AOF.
+// rebootTime is a lower bound for the time that a machine needs to reboot. If a server is back sooner, only its process has restarted, so
+// the page cache has preserved the unsynced end of its AOF.
 const rebootTime = 5 * time.Second
 
 // hasCompleteAOF reports whether a former master has restarted with everything that it had appended to its AOF.
@@ -276,9 +277,10 @@ func (r *reconciler) makeFollow(ctx context.Context, a action) error {
 		v.measured = measure(ctx, redis.TargetFor(s, g.ID, a.addr), formerMaster{g.ID, *a.fork, now})
 	}
 	held := r.admit(ctx, v, a, c)
-	if m := v.measured; m != nil && m.LostBytes < 0 && v.contained && a.fork.Seen <= a.fork.Offset &&
-		before.hasCompleteAOF(*a.fork, r.c.cfg.Watcher.Snapshot()[a.addr], time.Now()) {
-		m.Note = topology.NoLossFound
+	lossUnknown := v.measured != nil && v.measured.LostBytes < 0
+	noSignOfLoss := lossUnknown && v.contained && a.fork.Seen <= a.fork.Offset
+	if noSignOfLoss && before.hasCompleteAOF(*a.fork, r.c.cfg.Watcher.Snapshot()[a.addr], time.Now()) {
+		v.measured.Note = topology.NoLossFound
 	}
 	// The divergence point stays in the state until the data is backed up, so that the next leader knows about it.
 	if v.measured != nil && (held == nil || errors.Is(held, safety.ErrIncompatible)) {

@@ -53,15 +53,16 @@ func SumPrefixes(list []Prefix) []Prefix {
 	})
 }
 
-// Usage is the result of MeasurePrefixes. Its Slots have only Bytes.
+// Usage is the result of MeasurePrefixes. In the entries of its Slots, only Bytes is set.
 type Usage struct {
 	Load
 	// Prefixes is sorted by size, largest first.
 	Prefixes []Prefix
 }
 
-// MeasurePrefixes is like Measure, but counts by prefix. Names are much cheaper than sizes, so it continues after s.MaxKeys until
-// s.Until, and then measures only the keys of rare prefixes. It ignores s.Classify, s.Memory, s.DB and s.Keys.
+// MeasurePrefixes is like Measure, but counts by prefix. Scanning names is much cheaper than querying sizes, so the scan continues beyond
+// s.MaxKeys, until s.Until. In that part, it queries sizes only for prefixes with fewer than minMeasured measured keys. It ignores
+// s.Classify, s.Memory, s.DB and s.Keys.
 func MeasurePrefixes(ctx context.Context, s Survey) (Usage, error) {
 	c, err := redis.Dial(ctx, s.Target)
 	if err != nil {
@@ -156,7 +157,8 @@ func (s *prefixScan) run(ctx context.Context, keys int64) error {
 	return nil
 }
 
-// talliesOf returns the tally of each key. A known prefix wins, because affinity.Prefixes may decide differently for each page.
+// talliesOf returns the tally of each key. It prefers a prefix that already has a tally, because affinity.Prefixes may choose different
+// prefixes for similar keys on different pages.
 func (s *prefixScan) talliesOf(keys []Key) []*tally {
 	tallies := make([]*tally, len(keys))
 	var unknown []string

@@ -78,7 +78,7 @@ func display(history []Change) []Change {
 	return changes
 }
 
-// makeRoomInHistory drops the oldest entry of a kind if there are limit of them.
+// makeRoomInHistory drops the oldest entry for which isKind is true, if the number of such entries has reached limit.
 func (s *State) makeRoomInHistory(limit int, isKind func(what string) bool) {
 	var entries []int
 	for i, change := range s.History {

@@ -15,8 +15,9 @@ const (
 	MaxLostKey  = 64
 )
 
-// NoLossFound is the Note of a loss of unknown size if only the old master's process has crashed, and the new master has every write in
-// its AOF. That is no proof, because a server whose disk is slow acknowledges writes before it appends them.
+// NoLossFound is the Note of a loss that could not be measured, if the old master's process crashed without its machine, and the new
+// master has every write in the old master's AOF. Writes may still have been lost, because a server whose disk is slow acknowledges writes
+// before it appends them.
 const NoLossFound = "no loss was found: the new master has every write in the old master's AOF"
 
 // Loss describes the writes lost in a promotion, as measured when the old master returned.

@@ -196,8 +196,9 @@ func (e *prefixEntry) object(tag []byte) []byte {
 	return tag
 }
 
-// place returns a key's slot and the rule that determines it. That is home and r, unless r's job has yet to move the key. The key then
-// stays where a rule that r replaces has put it, or else at slot and by, its location without r.
+// place returns a key's slot and the rule that determines it. Normally these are the parameter home and r. If r's job has yet to move the
+// key, the key stays where a rule that r replaces has put it. Without such a rule, place returns the parameters slot and by, which are the
+// key's slot and rule without r.
 func (r *placedRule) place(db int, key []byte, home, slot int, by *Rule) (int, *Rule) {
 	if r.owners == nil {
 		return home, r.Rule

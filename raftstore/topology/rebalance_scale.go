@@ -11,7 +11,8 @@ type ScaleInput struct {
 	Remove, Full []int
 	// Load holds the sizes of the slots by group ID. Missing slots count as empty.
 	Load map[int]GroupLoad
-	// Tolerance is the number of bytes by which equal slot counts may leave a group above the mean.
+	// Tolerance is in bytes. PlanScale chooses equal slot counts if the largest group would then exceed the mean size by at most Tolerance, or
+	// by at most 10%.
 	Tolerance int64
 }
 
@@ -34,7 +35,9 @@ func PlanScale(s *State, in ScaleInput) (moves []SlotMove, bySlots bool, err err
 		return nil, false, err
 	}
 	largest, total := largestAfter(s, moves, &sizes)
-	if mean := total / int64(len(s.Groups)-len(weights)); largest-mean <= max(mean/10, in.Tolerance) && !slices.ContainsFunc(moves, toFull) {
+	mean := total / int64(len(s.Groups)-len(weights))
+	balanced := largest-mean <= max(mean/10, in.Tolerance)
+	if balanced && !slices.ContainsFunc(moves, toFull) {
 		return moves, true, nil
 	}
 	for {
@@ -62,8 +65,9 @@ func largestAfter(s *State, moves []SlotMove, sizes *[SlotCount]int64) (largest,
 	return largest, total
 }
 
-// planBySize balances the data. A slot that exceeds a group's share stays, and gets its group to itself: it may fit nowhere else, and
-// would distort the other groups' shares. drained has the groups of weight 0. It modifies s and drained.
+// planBySize plans moves that give the groups equal amounts of data. A slot that alone exceeds a group's share stays in its group, and
+// that group's other slots move away: the large slot may fit nowhere else, and would distort the other groups' shares. drained holds the
+// groups that must give up all their slots, each with the weight 0. planBySize modifies s and drained.
 func planBySize(s *State, drained map[int]int, sizes *[SlotCount]int64) ([]SlotMove, error) {
 	var total int64
 	for {

@@ -7,7 +7,8 @@ import (
 )
 
 // Prefixes returns, for each key of a sample, the prefix under which a report lists it, such as "session:". That is the longest prefix
-// without an ID that a hundredth of the sample shares, or else the key's first word. It is empty for a key that starts with an ID.
+// that contains no ID and is shared by at least three keys and 1% of the sample, or else the key's first word. It is empty for a key that
+// starts with an ID.
 func Prefixes(sample []string) []string {
 	prefixes, counts := make([]string, len(sample)), map[string]int{}
 	for i, key := range sample {
@@ -32,7 +33,9 @@ func narrowestPrefix(key string) string {
 		key = key[:end]
 	}
 	version := 0 // the length of a leading version, such as Django's ":1:"
-	if at := strings.IndexFunc(key, unicode.IsLetter); at > 0 && at <= len(":10:") && isDelimiter(rune(key[0])) && isDelimiter(rune(key[at-1])) {
+	at := strings.IndexFunc(key, unicode.IsLetter)
+	hasShortLeadIn := at > 0 && at <= len(":10:")
+	if hasShortLeadIn && isDelimiter(rune(key[0])) && isDelimiter(rune(key[at-1])) {
 		version = at
 	}
 	if p := key[:version+len(stem(key[version:]))]; p != key || parent(p) == "" {

@@ -6,11 +6,12 @@ import (
 	"net"
 )
 
-// Handshakes limits how many server handshakes compute at once, so that a reconnect storm leaves processors for everything else.
-// A handshake holds no turn while it waits for its client, so slow clients delay nobody.
+// Handshakes limits how many server handshakes compute concurrently, so that a reconnect storm leaves CPU time for other work. A handshake
+// must hold a turn, which is a semaphore slot, to compute. It releases the turn while it waits for its client, so slow clients do not
+// delay others.
 type Handshakes struct {
-	// first has the turns up to the server's first message, and later those after it. With a single queue, a handshake that is almost
-	// done would wait behind all new ones.
+	// first is the semaphore for handshakes in which the server has not yet sent anything, and later is the one for all others. With a single
+	// semaphore, a handshake that is almost done would wait behind all new ones.
 	first, later chan struct{}
 }
 
@@ -36,7 +37,8 @@ type gatedConn struct {
 	ctx          context.Context
 	turns, later chan struct{}
 	holds        bool
-	// hello is the unread rest of the client's first message. crypto/tls reads it in pieces, which should not queue separately.
+	// hello is the unread rest of the client's first message. It is buffered because crypto/tls reads it in pieces, each of which would
+	// otherwise wait for a turn.
 	hello []byte
 }
 

@@ -80,7 +80,7 @@ func (f Folder) explain(verb, name string, err error) error {
 	if err == nil {
 		return nil
 	}
-	if request, ok := errors.AsType[*url.Error](err); ok { // its long URL would push the cause out of the cluster's record
+	if request, ok := errors.AsType[*url.Error](err); ok { // omit the long URL, because the cluster stores only the start of the message
 		err = fmt.Errorf("%s: %w", f.client.EndpointURL(), request.Err)
 	}
 	switch minio.ToErrorResponse(err).Code {

@@ -29,7 +29,8 @@ func newTransport(scheme string) (*http.Transport, error) {
 	return t, nil
 }
 
-// deadlineConn extends both deadlines at each call, because net/http waits for the response throughout an upload.
+// deadlineConn fails after stallLimit without a Read or Write call. Each call extends the deadlines of both directions, because net/http
+// is blocked in one Read for the response throughout an upload.
 type deadlineConn struct{ net.Conn }
 
 func (c deadlineConn) Read(p []byte) (int, error) {

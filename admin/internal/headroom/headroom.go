@@ -31,7 +31,8 @@ const (
 	maxSamples, parts = 360, 4
 	// horizon is the longest forecast.
 	horizon = 30 * 24 * time.Hour
-	// reach is the longest forecast of a brief trend, as a multiple of its length.
+	// reach limits a forecast to this multiple of the time for which the growth has been observed. Tightest uses horizon instead for a room
+	// that is at least half full and has grown throughout maxSamples.
 	reach = 20
 )
 

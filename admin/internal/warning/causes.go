@@ -27,7 +27,7 @@ func (r Ref) String() string {
 type reach int
 
 const (
-	// sameServer includes the group of a master.
+	// sameServer covers one server and, if that is a master, its group.
 	sameServer reach = iota
 	// sameDisk covers a node and its managed servers, which share its directory.
 	sameDisk
@@ -68,7 +68,7 @@ func (r reach) of(s *topology.State, w Warning) Subject {
 	return at
 }
 
-// Link sets CausedBy in each warning that another one explains. A cause is never an effect itself.
+// Link sets CausedBy in each warning that another one explains. A warning that already has a cause is not used as the cause of others.
 func Link(s *topology.State, list []Warning) {
 	for i := range list {
 		list[i].CausedBy = Ref{}
@@ -81,7 +81,8 @@ func Link(s *topology.State, list []Warning) {
 				continue
 			}
 			for j, w := range list {
-				if isFree(w) && w.ref() != cause.ref() && slices.Contains(rule.effects, w.Code) && rule.reach.of(s, w) == rule.reach.of(s, cause) {
+				isPossibleEffect := isFree(w) && w.ref() != cause.ref() && slices.Contains(rule.effects, w.Code)
+				if isPossibleEffect && rule.reach.of(s, w) == rule.reach.of(s, cause) {
 					list[j].CausedBy = cause.ref()
 				}
 			}
@@ -89,7 +90,7 @@ func Link(s *topology.State, list []Warning) {
 	}
 }
 
-// Incident is a problem together with its effects. It has their highest level, and their commands in its remedy.
+// Incident is a problem together with its effects. Its level is the highest of all of them, and its remedy includes the effects' commands.
 type Incident struct {
 	Warning
 	Effects []Warning
@@ -127,7 +128,7 @@ func (in *Incident) add(effect Warning) {
 	in.Remedy = &remedy
 }
 
-// union returns the commands, followed by those of more that they lack.
+// union appends to commands each element of more that is not already present. It does not modify its arguments.
 func union(commands, more []Command) []Command {
 	for _, c := range more {
 		if !slices.ContainsFunc(commands, func(other Command) bool { return slices.Equal(other, c) }) {

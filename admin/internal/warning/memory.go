@@ -12,15 +12,17 @@ import (
 const (
 	// nearlyFull is the fraction of maxmemory that triggers a notice.
 	nearlyFull = 0.9
-	// relieved is the fraction of maxmemory below which a migration must bring the groups to be offered.
+	// relieved is a fraction of maxmemory. A remedy suggests a migration only if that would bring the groups below it.
 	relieved = 0.85
-	// notable is the fraction of a server's memory from which a consumer is named.
+	// notable is the minimum fraction of a server's used memory that a consumer must have for a warning to name it.
 	notable = 0.2
-	// An eviction is massive from minEvicted keys, if they are at least massShare of the server's keys.
+	// The notice mass-eviction needs at least minEvicted evicted keys, which must be at least massShare of the evicted and remaining keys
+	// together.
 	minEvicted, massShare = 20, 0.25
-	// Resident memory is high from residentRatio times the used memory, if the difference is at least minResidentExcess bytes.
+	// The notice memory-resident needs a resident size of at least residentRatio times the used memory, and at least minResidentExcess bytes
+	// more than it.
 	residentRatio, minResidentExcess = 1.5, 64 << 20
-	// maxNamed is the maximum number of bytes shown of a key's name.
+	// maxNamed is the length in bytes of the longest key name that a warning shows.
 	maxNamed = 128
 )
 
@@ -118,7 +120,10 @@ func (c *collector) withSpreading(r Remedy, g topology.Group) Remedy {
 	h, in := c.Servers[g.Master], c.Contents[g.ID]
 	roomIn := func(limit int64) float64 { return relieved*float64(limit) - float64(h.BacklogMemory) } // a migration fills its targets' backlogs
 	room, transient := roomIn(h.MaxMemory), float64(h.ClientBuffers+h.Scripts)
-	if in.SlotBytes == 0 || transient >= notable*float64(h.MaxMemory) || float64(in.SlotBytes)+transient > room {
+	notSurveyed := in.SlotBytes == 0
+	muchIsTransient := transient >= notable*float64(h.MaxMemory)
+	slotTooLarge := float64(in.SlotBytes)+transient > room
+	if notSurveyed || muchIsTransient || slotTooLarge {
 		return r
 	}
 	total, groups := 0.0, float64(len(c.State.Groups))
@@ -160,7 +165,9 @@ func (c *collector) resident(g topology.Group) {
 	var worst probe.Health
 	for _, srv := range g.Servers {
 		h := c.Servers[srv.Addr]
-		if h.Addr = srv.Addr; h.State == probe.StateUp && float64(h.Resident) >= residentRatio*float64(h.Memory) && h.Resident-h.Memory > worst.Resident-worst.Memory {
+		isHigh := float64(h.Resident) >= residentRatio*float64(h.Memory)
+		isWorst := h.Resident-h.Memory > worst.Resident-worst.Memory
+		if h.Addr = srv.Addr; h.State == probe.StateUp && isHigh && isWorst {
 			worst = h
 		}
 	}

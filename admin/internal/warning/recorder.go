@@ -14,7 +14,8 @@ const (
 	RecordEvery = 2 * time.Second
 	// A problem is recorded once it has been seen for urgentAfter if it affects clients, and otherwise for degradedAfter.
 	urgentAfter, degradedAfter = 4 * time.Second, 30 * time.Second
-	// A problem has ended after quietTime without a sighting. If it has returned within flapWindow, that takes flapQuietTime.
+	// A problem has ended once it has been absent for quietTime. If it began within flapWindow after its previous occurrence ended, it must be
+	// absent for flapQuietTime instead.
 	quietTime, flapQuietTime, flapWindow = 10 * time.Second, 10 * time.Minute, time.Hour
 )
 
@@ -34,7 +35,8 @@ type episode struct {
 }
 
 func (e *episode) over(now time.Time) bool {
-	if e.endedAt.Before(e.first) && e.first.Sub(e.endedAt) < flapWindow {
+	isFlapping := e.endedAt.Before(e.first) && e.first.Sub(e.endedAt) < flapWindow
+	if isFlapping {
 		return now.Sub(e.last) >= flapQuietTime
 	}
 	return now.Sub(e.last) >= quietTime
@@ -75,7 +77,7 @@ func (r *Recorder) Observe(now time.Time, warnings []Warning, open []topology.Op
 	}
 	var names []string
 	for _, p := range open {
-		if names = append(names, p.Name); r.episodes[p.Name] == nil { // a new leader needs time to find it
+		if names = append(names, p.Name); r.episodes[p.Name] == nil { // an earlier leader recorded it; allow quietTime to detect it again
 			r.see(p.Name, now)
 		}
 		if e := r.episodes[p.Name]; e.over(now) {
@@ -85,14 +87,17 @@ func (r *Recorder) Observe(now time.Time, warnings []Warning, open []topology.Op
 	}
 	for _, in := range ByCause(warnings) {
 		name := in.recordedName()
-		if e := r.episodes[name]; e != nil && in.recordAfter() > 0 && e.seen >= in.recordAfter() && !slices.Contains(names, name) && len(names) < topology.MaxOpenProblems {
+		e := r.episodes[name]
+		lastedLongEnough := e != nil && in.recordAfter() > 0 && e.seen >= in.recordAfter()
+		isOpen := slices.Contains(names, name)
+		if lastedLongEnough && !isOpen && len(names) < topology.MaxOpenProblems {
 			names = append(names, name)
 			notes = append(notes, topology.ProblemNote{Problem: topology.OpenProblem{Name: name, Since: e.first.UnixMilli()},
 				Text: fmt.Sprintf("began at %s: %s: %s", timeOfDay(e.first), in.Code, in.summary())})
 		}
 		for _, effect := range in.Effects {
 			if e := r.episodes[effect.recordedName()]; e != nil && slices.Contains(names, name) {
-				e.seen = -degradedAfter // an effect may outlast its cause for a while
+				e.seen = -degradedAfter // record the effect separately only if it outlasts its cause by more than degradedAfter
 			}
 		}
 	}

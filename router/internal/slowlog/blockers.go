@@ -70,7 +70,8 @@ func (g *Log) Suspected() []string {
 	return slices.Collect(maps.Keys(g.inquiries))
 }
 
-// known lists the entries of a server's slow log that have been dealt with, by ID and time, since IDs start again after a restart.
+// known lists the entries of a server's slow log that Investigate has already processed. The key is an entry's ID and timestamp, because a
+// restarted server reuses IDs.
 type known struct {
 	at      time.Time
 	entries map[[2]int64]bool
@@ -99,7 +100,7 @@ func (g *Log) Investigate(ctx context.Context, addr string, server *resp.Client,
 		switch done[key] = true; {
 		case !ok || g.known[addr].entries[key] || ended.Before(q.oldest.Add(-2*time.Second)):
 		case logged.name == own:
-			done[key] = g.blameLocked(q, logged) // otherwise its reply may still be on the way
+			done[key] = g.blameLocked(q, logged) // without a match, retry later: the reply may still be in flight
 		case logged.client == "" || logged.client[0] == '?': // a command within a script, which has its own entry
 		case !byNode: // the arguments of other clients' commands may be secrets
 			g.addLocked(Entry{At: ended.Add(-logged.ran), Args: logged.args[:1], Server: logged.ran, Ran: logged.ran, Addr: addr, Client: logged.client, Name: logged.name})
@@ -109,7 +110,7 @@ func (g *Log) Investigate(ctx context.Context, addr string, server *resp.Client,
 		g.known = map[string]known{}
 	}
 	g.known[addr] = known{time.Now(), done}
-	// The newest suspects may have run after the query, so they stay for one more.
+	// The newest suspects may have run after this query, so keep them for the next call.
 	q.suspects, q.fresh, q.oldest = slices.DeleteFunc(q.suspects, func(e Entry) bool { return e.id < q.fresh }), g.nextID, time.Now()
 	for _, e := range q.suspects {
 		if e.At.Before(q.oldest) {
@@ -190,7 +191,8 @@ func Bit(cmd *command.Command) uint64 {
 // blocks reports whether the entry is a recent blocker.
 func (e *Entry) blocks() bool { return e.Ran > 0 && time.Since(e.At) < blockerAge }
 
-// evictLocked removes the oldest entry that is no blocker. If blockers fill more than half of the log, it removes the shortest of them.
+// evictLocked removes the oldest entry that is not a recent blocker. If the older half of the log consists only of recent blockers, it
+// removes the one among them that ran for the shortest time.
 func (g *Log) evictLocked() {
 	at := 0
 	for at <= len(g.entries)/2 && g.entries[at].blocks() {

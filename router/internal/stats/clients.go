@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// keptClients is how many clients per second Clients keeps at least, for each of requests, bytes and server time.
+// keptClients is the number of clients that Clients.Add keeps by each measure when it trims the current second. See Trim.
 const keptClients = 64
 
 // Use is what a connection, a client or a user has consumed.

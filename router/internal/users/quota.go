@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// burst is the time for which a user's unused requests accumulate.
+// burst sets the size of the token bucket: an idle user can save up the requests that its rate allows in this time.
 const burst = 100 * time.Millisecond
 
 // Quota counts one user's connections and requests on a node. It is safe for concurrent use.
@@ -15,7 +15,7 @@ type Quota struct {
 	connections atomic.Int64
 
 	mu sync.Mutex
-	// tokens is the number of requests that were available at the time in filled.
+	// tokens is the number of requests that can be granted, as of the last refill. filled is the time of that refill, in nanoseconds.
 	tokens float64
 	filled int64
 }
