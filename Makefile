@@ -2,42 +2,20 @@
 VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null)
 STATICCHECK := go run honnef.co/go/tools/cmd/staticcheck@v0.8.2
 TOOLS       := ./testdata/lab ./testdata/lab/inuse ./testdata/lab/inuse/serve ./testdata/lab/launch ./testdata/lab/ledger ./testdata/lab/ports ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/driver ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire \
-	./testdata/metricstest ./testdata/typecheck ./testdata/sim ./testdata/sim/model ./testdata/sim/network
+	./testdata/metricstest ./testdata/runner ./testdata/typecheck ./testdata/sim/model ./testdata/sim/network
 PACKAGES    := ./... $(TOOLS)
-# The cluster suites with the slowest first, the ones among them whose deadlines need an idle machine, and the other packages
-# except the simulator.
-SLOW_SUITES := $(addprefix ./admin/node/internal/,sites browser journal upgrade remedies transfer safety secrets fleet cluster proxy sick command)
-SUITES      := $(SLOW_SUITES) $(filter-out $(SLOW_SUITES),$(patsubst %/,./%,$(wildcard admin/node/internal/*/)))
-EXCLUSIVE   := ./admin/node/internal/chaos ./admin/node/internal/load
-PARTS        = $(shell go list ./... | grep -v /admin/node/internal/) $(filter-out ./testdata/sim,$(TOOLS))
-# The packages of test-quick. They are fast, and need no program but a redis-server.
-QUICK       := . ./admin $(addprefix ./admin/,cli docs fleet fleet/plan inspect internal/... node traffic web) \
-	$(addprefix ./migrate/,fence internal/... keyindex pipeline position rdb redis stream tasks writefence) \
-	$(addprefix ./raftstore/,lease peer topology) $(addprefix ./router/,affinity door internal/... memory poll secure secured usertext)
-QUICK_CLUSTER_TESTS := ^Test(ReadinessAndMetrics|ClusterSurvivesLeaderStop|APIEvents|TLSToServers)$$
 FUZZTIME    ?= 20s
 SCALE       ?= 2000000,20000000,mixed:2000000
 ARGS        ?=
 PREFIX      ?= /usr/local
 
-SERVERS     ?= redis-6.0 redis-8.0 valkey-8.0 valkey-8.1
+SERVERS     ?= redis-6.0 redis-8.0 redis-8.8 valkey-8.0 valkey-8.1 valkey-9.1
 # Tools that are not installed are unpacked under bin/.
 export PATH := $(PATH):$(CURDIR)/bin/tools
-# Where the tests of mixed server versions find Redis 8.0.
+# Where the tests find other server versions.
 export CODIS_TEST_SERVERS ?= $(CURDIR)/bin/servers
 
-# Tests that Redis 7.0 skips in whole or in part, and one rotation, because AUTH has changed since.
-LATEST_TESTS := TestEveryKeyedCommandIsKnown TestRandomWrites TestReplaysAnyType TestFieldDoesNotExpireOnTarget TestStreamKeepsIdempotentProducers TestWAITAOF TestBlockedClientSeesUnreportedChanges TestGuardTwoChannels TestWaitForFsyncIsReported TestKeepsExpiries \
-	TestExpiredFieldsDoNotWin TestExpiringFieldsAreNoDivergence TestFieldTTLsSurviveAReplay TestNewerEventClasses TestRotationDoesNotWaitForARemovedNode
-# Tests in which goroutines share the most state: table changes, leases, elections, pub/sub and shutdown.
-RACE_TESTS   := ^Test(L[1-4]|F3|P[1-4]_|Loops|Stop|Drain|MetricsCount|SlowLog|Usage|ThreeNodes|KilledLeader|LeaderWork|Close|Reports|PauseResumeCancel|AllTypesMigrate|UnreachableNodesAreDisconnected)|UnderLoad
-RACE_TESTS   := $(RACE_TESTS)|^Test(BarrierWaitsForDrainingNode|BarrierOutlastsPartitionedMember|BarrierOutlastsRemovedMember|BarrierOutlastsLongerLease|BarrierAfterServeModeEnded|BarrierSkipsClosedNode)
-RACE_TESTS   := $(RACE_TESTS)|^Test(NewLeaderAssumesLiveLeases|SnapshotAcknowledgesBarrier|RecoveredNodeWaitsForOldLeases|EveryNodeGetsALease|NoLeaseBeforeAdoptingTable)
-RACE_TESTS   := $(RACE_TESTS)|^Test(LeaseNeedsLaterEntry|LeaseCountsFromRequest|DeposedLeaderGrantsNothing|PartitionedNodeLosesLease)
-RACE_TESTS   := $(RACE_TESTS)|^Test(MessageReachesEveryNodeOnce|ConfirmedSubscriberMissesNothing|OutputLimitDoesNotLimitSubscriptions|OnlyAffectedSubscribersAreClosed|SwitchoverLosesNoMessage)
-RACE_FAILOVER := ^Test(ManualRoleChanges|DetachedIsLeftAlone|NextLeaderResumes|AbandonedPromotion|Switchover|FailoverOfA|GuardSwitchover|GuardIsRestored)
-
-.PHONY: build package package-test demo test test-quick test-cluster test-latest race race-core race-sim race-build race-cluster compat fuzz bench bench-migrate clients chaos sim sim-mutants suite lint lint-scripts fmt deps test-deps newer-server object-store generate
+.PHONY: build package package-test demo test test-all test-long race race-sim race-cluster compat fuzz bench bench-migrate clients chaos sim sim-mutants suite lint lint-scripts fmt deps test-deps newer-server object-store generate
 
 build: ## Build bin/codis
 	CGO_ENABLED=0 go build -ldflags "-X main.version=$(VERSION)" -o bin/codis .
@@ -74,42 +52,20 @@ demo: build ## Run three nodes and two master-replica groups in the foreground
 	@command -v redis-server >/dev/null || command -v valkey-server >/dev/null || $(MAKE) deps
 	./bin/codis demo $(ARGS)
 
-# Only a full run installs Prometheus and Chromium.
-test: $(if $(filter file,$(origin PACKAGES)),test-deps,deps) ## Run all tests, or some: PACKAGES=./router ARGS="-run TestAuth"
-	go test -timeout 15m $(ARGS) $(PACKAGES)
+test: deps ## Run all but the long tests. With PACKAGES, run go test instead: PACKAGES=./router ARGS="-run TestAuth"
+	$(if $(filter file,$(origin PACKAGES)),go run ./testdata/runner,go test -timeout 15m) $(ARGS) $(PACKAGES)
 
-test-quick: deps ## Run the fast packages without their mutants, and a few cluster tests. A skipped test is a failure
-	@mkdir -p bin; { go test -v -vet=off -skip '^TestMutants$$' $(ARGS) $(QUICK) && \
-		go test -v -vet=off -run '$(QUICK_CLUSTER_TESTS)' $(ARGS) ./admin/node/internal/cluster; } >bin/quick.log 2>&1 || \
-		{ grep -Ev '^ *(=== |--- PASS)' bin/quick.log; exit 1; }
-	@grep '^ok' bin/quick.log; ! grep -e '--- SKIP: Test' bin/quick.log
+test-all: test-long race-cluster sim ## Run every test
 
-test-cluster: test-deps ## Run the cluster suites, at most four tests at a time
-	go test -timeout 15m -p 2 -parallel 2 $(ARGS) $(filter-out $(EXCLUSIVE),$(SUITES)); status=$$?; \
-		go test -timeout 15m -p 1 -parallel 4 $(ARGS) $(EXCLUSIVE) && exit $$status
-
-test-latest: ## Run LATEST_TESTS against Redis 8.8 and require each to pass (needs micromamba)
-	test -x bin/servers/redis-8.8/bin/redis-server || \
-		micromamba create -qy -p "$(CURDIR)/bin/servers/redis-8.8" --override-channels -c conda-forge redis-server=8.8
-	PATH="$(CURDIR)/bin/servers/redis-8.8/bin:$$PATH" go test -v $(ARGS) -run "$$(echo $(LATEST_TESTS) | tr ' ' '|')" \
-		./router ./migrate/failover ./migrate/mover ./migrate/parts $(addprefix ./admin/node/internal/,journal proxy safety secrets) >bin/latest.log || { cat bin/latest.log; exit 1; }
-	@! grep -e '--- SKIP' bin/latest.log
-	@for name in $(LATEST_TESTS); do grep -e "--- PASS: $$name " bin/latest.log || { echo "$$name did not run"; exit 1; }; done
+test-long: test test-deps ## Run the tests that make test leaves out, spread over three server versions
+	@$(call optional,redis-8.8 valkey-9.1)
+	go run ./testdata/runner -rest -servers "$(CODIS_TEST_SERVERS)/redis-8.8:$(CODIS_TEST_SERVERS)/valkey-9.1"
 
 race: test-deps ## Run all tests with the race detector
 	go test -race -timeout 25m $(ARGS) $(PACKAGES)
 
-race-core: deps ## Run RACE_TESTS of the concurrent packages with the race detector
-	go test -race $(ARGS) -run '$(RACE_TESTS)' ./router ./raftstore ./migrate
-	go test -race $(ARGS) -run '$(RACE_FAILOVER)' ./migrate/failover
-	go test -race $(ARGS) ./admin/fleet ./admin/fleet/supervisor
-
 race-sim: ## Run the simulator's regression schedules with the race detector; SCHEDULES selects them by a regular expression
 	go test -race -timeout 0 $(ARGS) -run '^TestSchedules$$/($(SCHEDULES))' ./testdata/sim
-
-race-build: ## Fill the build cache for the other race targets
-	go test -race -vet=off -run '^$$' ./router ./raftstore ./migrate ./migrate/failover ./admin/fleet ./admin/fleet/supervisor
-	go build -race -o /dev/null .
 
 # GOFLAGS applies to the node binary that the test builds. A node that detects a race writes bin/race.PID.
 race-cluster: deps ## Restart race-built nodes under load during a migration
@@ -155,8 +111,8 @@ suite: build deps ## Run the Redis 7.0 test suite through a node: ARGS="--source
 
 lint: ## Run gofmt, go vet and staticcheck
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo "not formatted: run make fmt"; exit 1; }
-	go vet -tags mutants $(PACKAGES) ./testdata/kubernetes
-	$(STATICCHECK) -tags mutants $(PACKAGES) ./testdata/kubernetes
+	go vet -tags mutants $(PACKAGES) ./testdata/sim ./testdata/kubernetes
+	$(STATICCHECK) -tags mutants $(PACKAGES) ./testdata/sim ./testdata/kubernetes
 
 lint-scripts: ## Run shellcheck, ruff, ESLint, tsc --checkJs and helm lint (needs npm, and micromamba or both ruff and Helm)
 	testdata/tools.sh bin/tools shellcheck
@@ -173,13 +129,15 @@ test-deps: deps newer-server object-store ## Also unpack Prometheus, and install
 	testdata/tools.sh bin/tools prometheus promtool
 	testdata/install.sh chromium fish gcc
 
+# optional downloads servers. Only CI fails if that is impossible.
+optional = testdata/servers.sh "$(CODIS_TEST_SERVERS)" $(1) || \
+	{ test -z "$$CODIS_TEST_STRICT" && echo "WARNING: cannot download $(1); the tests that depend on that will be skipped" >&2; }
+
 newer-server: ## Download Redis 8.0 and RediSearch for the tests of mixed versions and modules
-	@testdata/servers.sh "$(CODIS_TEST_SERVERS)" redis-8.0 redisearch || { test -z "$$CODIS_TEST_STRICT" && \
-		echo "WARNING: cannot download Redis 8.0 or RediSearch; the tests that need them will be skipped" >&2; }
+	@$(call optional,redis-8.0 redisearch)
 
 object-store: ## Download MinIO for the tests of backups to a bucket (needs micromamba)
-	@test -x "$(CODIS_TEST_SERVERS)/minio/bin/minio" || micromamba create -qy -p "$(CODIS_TEST_SERVERS)/minio" --no-deps --override-channels -c conda-forge minio-server || \
-		{ test -z "$$CODIS_TEST_STRICT" && echo "WARNING: cannot download MinIO; the tests that need it will be skipped" >&2; }
+	@$(call optional,minio)
 
 generate: deps ## Regenerate the command table from a real server
 	go generate ./...

@@ -72,11 +72,9 @@ func (c *cluster) load(seed uint64, count, keys int) (users []*user, stop func()
 // TestJobsSurviveLeaderChanges migrates slots back and forth under client writes (SAFETY M6). It kills leaders at random, briefly
 // runs two at once, drops proposal replies, and pauses and cancels jobs.
 func TestJobsSurviveLeaderChanges(t *testing.T) {
+	resptest.Long(t)
 	resptest.CheckLeaks(t)
 	limit := 12 * time.Second
-	if testing.Short() {
-		limit = 4 * time.Second
-	}
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 2))

@@ -143,6 +143,9 @@ func newCluster(tb testing.TB, l layout) *cluster {
 			r, err := servers[0].Client(tb).Do(tb.Context(), "WAIT", fmt.Sprint(len(servers)-1), "100")
 			return err == nil && r.Int >= int64(len(servers)-1)
 		})
+		for _, replica := range servers[1:] {
+			replica.WaitLinked(tb) // the master counts a replica that is still loading
+		}
 	}
 	return c
 }

@@ -11,6 +11,7 @@ import (
 // TestCutoverWaitsForDurabilityReplicas checks that no job switches to a target with fewer replicas than durability-replicas
 // (SAFETY M5).
 func TestCutoverWaitsForDurabilityReplicas(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	const reason = "durability-replicas is 1, but group 2 has 0"
 	slow := topology.JobOptions{KeysPerSecond: 50}

@@ -17,6 +17,7 @@ import (
 // TestFaultyTargetDoesNotAffectClients uses a target that hangs, is full, or rejects a value. The job must report the reason, and
 // finish once the fault is fixed.
 func TestFaultyTargetDoesNotAffectClients(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	config := func(name, value string) func(*testing.T, *cluster) {
 		return func(t *testing.T, c *cluster) { resptest.Do(t, c.master(2).Client(t), "CONFIG", "SET", name, value) }

@@ -112,6 +112,7 @@ func fillTypes(tb testing.TB, s *resptest.Server) {
 
 // TestAllTypesMigrate migrates all slots and back again, and checks the masters and their replicas.
 func TestAllTypesMigrate(t *testing.T) {
+	resptest.Race(t)
 	resptest.CheckLeaks(t)
 	c := newCluster(t, layout{groups: 2, replicas: 1})
 	c.assign(1)

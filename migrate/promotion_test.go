@@ -94,6 +94,7 @@ func TestRepromotedTargetIsRescanned(t *testing.T) {
 // TestFailoversDuringMigration replaces both masters during the copy, while clients write and one replica of each group is down.
 // The copy must restart and complete.
 func TestFailoversDuringMigration(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2, replicas: 2})
 	c.assign(1)

@@ -68,6 +68,8 @@ func (c *cluster) at(group int, args ...string) string {
 }
 
 func TestRulesChangeUnderLoad(t *testing.T) {
+	resptest.Race(t)
+	resptest.Long(t)
 	t.Parallel()
 	c, want := sharded(t, 500)
 	users, stop := c.load(1, 2, 150)
@@ -203,7 +205,8 @@ func TestStaleKeysStayUnreachable(t *testing.T) {
 					return resp.ParseInfo(c.at(2, "INFO", "server")).Int("uptime_in_seconds") >= 3
 				})
 				c.at(2, "SET", stranded, "live")
-				c.at(2, "GET", keys[1]) // as would a read of any key with the same small integer
+				// On Redis 7, this resets the idle time of keys[1], which has the same small integer.
+				c.at(2, "EVAL", "redis.call('SET', KEYS[1], 1) redis.call('GET', KEYS[1]) return redis.call('DEL', KEYS[1])", "1", "other")
 				counter := resptest.Keys(1, "q:counter", func(slot int) bool { return slot >= 300 && slot < 600 })[0]
 				want[counter] = c.at(3, "INCR", counter) // group 3 has loaded no snapshot
 				alert := topology.Command{At: time.Now().UnixMilli(), Body: topology.GroupRollback{Group: 2, Evidence: "older data"}}

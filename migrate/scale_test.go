@@ -19,6 +19,7 @@ func (c *cluster) scans(group int) (calls int) {
 
 // TestSourceIsScannedOnce drains a group to four targets while clients write.
 func TestSourceIsScannedOnce(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for _, parallel := range []string{"1", "4"} {
 		c := newCluster(t, layout{groups: 5})

@@ -52,6 +52,7 @@ func repeat(f func()) (stop func()) {
 // TestReadsFitTheSourceMemory checks that a nearly full source neither evicts keys nor rejects writes, and that a full one is still
 // drained (SAFETY M8).
 func TestReadsFitTheSourceMemory(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	slot := topology.SlotOf([]byte("{large}"))
@@ -108,6 +109,7 @@ func TestPreflightWarnsOfTheBacklog(t *testing.T) {
 
 // TestRepeatedFlushDBDoesNotStopAJob sends FLUSHDB to each master in turn, and checks that no stale copy remains (SAFETY M3).
 func TestRepeatedFlushDBDoesNotStopAJob(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	slow := topology.JobOptions{KeysPerSecond: 500}
 	for name, body := range map[string]topology.Body{

@@ -43,6 +43,7 @@ func (c *cluster) waitAllDone() {
 
 // TestPauseResumeCancel pauses, resumes and cancels a migration, and checks that both servers end up unchanged.
 func TestPauseResumeCancel(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)
@@ -82,6 +83,7 @@ func TestPauseResumeCancel(t *testing.T) {
 
 // TestUnreachableNodesAreDisconnected checks that their connections are killed before the switch (SAFETY L4).
 func TestUnreachableNodesAreDisconnected(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2})
 	c.assign(1)

@@ -13,6 +13,7 @@ import (
 )
 
 func TestBarrierWaitsForDrainingNode(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newLeased(t, 3, 2*time.Second, nil)
 	leader := leaderOf(t, c.nodes)
@@ -53,6 +54,7 @@ func TestBarrierWaitsForDrainingNode(t *testing.T) {
 // TestBarrierOutlastsPartitionedMember checks rule L4: a barrier completes without a partitioned node once its lease has expired,
 // and the node gets no new lease until it adopts the table.
 func TestBarrierOutlastsPartitionedMember(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	// Use a lease that is long compared with scheduling delays on a busy machine.
 	c := newLeased(t, 3, 3*time.Second, nil)
@@ -112,6 +114,7 @@ func (c *leased) wantLeaseOver(t *testing.T, l leaderChange) {
 // TestBarrierOutlastsRemovedMember checks rule L4: a barrier waits for the lease of a partitioned node that an earlier leader
 // removed.
 func TestBarrierOutlastsRemovedMember(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newLeased(t, 3, 4*time.Second, nil)
 	leader := leaderOf(t, c.nodes)
@@ -124,6 +127,7 @@ func TestBarrierOutlastsRemovedMember(t *testing.T) {
 
 // TestNewLeaderAssumesLiveLeases checks rule L4: a barrier waits for leases that an earlier leader granted.
 func TestNewLeaderAssumesLiveLeases(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newLeased(t, 3, 4*time.Second, nil)
 	leader := leaderOf(t, c.nodes)
@@ -136,6 +140,7 @@ func TestNewLeaderAssumesLiveLeases(t *testing.T) {
 // TestBarrierAfterServeModeEnded checks that a dead node does not block a new leader's barrier if all nodes had already seen
 // "on-quorum-loss serve" being turned off.
 func TestBarrierAfterServeModeEnded(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newLeased(t, 3, time.Second, nil)
 	mustPropose(t, c.nodes[0], lossIs("serve"))
@@ -157,6 +162,7 @@ func TestBarrierAfterServeModeEnded(t *testing.T) {
 
 // TestBarrierSkipsClosedNode checks that a barrier does not wait for the lease of a follower or leader that shut down cleanly.
 func TestBarrierSkipsClosedNode(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	for name, choose := range map[string]func(nodes []*node, leader *node) *node{
 		"a follower": func(nodes []*node, leader *node) *node { return others(nodes, leader)[0] },
@@ -183,6 +189,7 @@ func TestBarrierSkipsClosedNode(t *testing.T) {
 
 // TestSnapshotAcknowledgesBarrier checks rule L3 for a node that skips the barrier's entry by restoring a snapshot.
 func TestSnapshotAcknowledgesBarrier(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newLeased(t, 3, 2*time.Second, func(cfg *Config) {
 		cfg.SnapshotThreshold, cfg.TrailingLogs, cfg.SnapshotInterval = 16, 4, 50*time.Millisecond
@@ -214,6 +221,7 @@ func TestSnapshotAcknowledgesBarrier(t *testing.T) {
 
 // TestBarrierOutlastsLongerLease checks rule L4 for a lease granted before the lease setting was lowered.
 func TestBarrierOutlastsLongerLease(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newLeased(t, 3, 4*time.Second, nil)
 	leader := leaderOf(t, c.nodes)

@@ -39,6 +39,7 @@ func (n *node) waitJoinError(text string) {
 // TestBootstrapAndRejoin checks that the nodes form one cluster, and that after a full stop a wiped leader that starts first
 // rejoins that cluster.
 func TestBootstrapAndRejoin(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for name, ids := range map[string][]string{"named": {"n3", "n2", "n1"}, "generated IDs": {"", "", ""}, "more than expected": {"a", "b", "c", "d", "e"}} {
 		t.Run(name, func(t *testing.T) {

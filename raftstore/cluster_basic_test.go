@@ -43,6 +43,7 @@ func TestGeneratedID(t *testing.T) {
 }
 
 func TestThreeNodes(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	nodes := newCluster(t, 3)
 	for i, n := range nodes {
@@ -171,6 +172,7 @@ func TestRestartInAnyOrder(t *testing.T) {
 }
 
 func TestKilledLeader(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	nodes := newClusterWith(t, 3, fastElections)
 	for round := range 3 {
@@ -275,6 +277,7 @@ func TestTransferLeadership(t *testing.T) {
 
 // TestCloseHandsOver checks that closing the leader transfers leadership without an election timeout.
 func TestCloseHandsOver(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	nodes := newCluster(t, 3)
 	leader := leaderOf(t, nodes)

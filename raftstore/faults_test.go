@@ -217,6 +217,7 @@ func TestUnstoredTermIsRetried(t *testing.T) {
 }
 
 func TestCloseInterruptsTermRetry(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	nodes := newCluster(t, 3)
 	leader := leaderOf(t, nodes)

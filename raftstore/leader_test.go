@@ -12,6 +12,7 @@ import (
 
 // TestLeaderWork checks that the work runs in every term, only on the leader, and never concurrently with itself.
 func TestLeaderWork(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	nodes := newCluster(t, 3)
 	var running [3]atomic.Int32
@@ -52,6 +53,7 @@ func TestLeaderWork(t *testing.T) {
 
 // TestLeaderWorkSeesTheTable checks that a new leader's work sees all earlier commits.
 func TestLeaderWorkSeesTheTable(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	nodes := newCluster(t, 3)
 	seen := make(chan uint64, 16)
@@ -82,6 +84,7 @@ func TestLeaderWorkSeesTheTable(t *testing.T) {
 
 // TestLeaderWorkSetLate checks that work set on a current leader starts without a new term.
 func TestLeaderWorkSetLate(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	n := newCluster(t, 1)[0]
 	began := make(chan struct{})

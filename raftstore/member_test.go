@@ -220,6 +220,7 @@ func TestAllAddressesChange(t *testing.T) {
 
 // TestCatchUpFromSnapshot checks that a lagging node and a new node both catch up after the log was compacted.
 func TestCatchUpFromSnapshot(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	var nodes []*node
 	for i, id := range []string{"n1", "n2", "n3", "n4"} {

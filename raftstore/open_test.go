@@ -9,10 +9,12 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
 )
 
 // TestCloseLeavesNothing checks for goroutine leaks, so it must not run in parallel.
 func TestCloseLeavesNothing(t *testing.T) {
+	resptest.Race(t)
 	before := storeGoroutines()
 	nodes := newCluster(t, 3)
 	orphan := newNode(t, "n9", nodes[0])
@@ -51,6 +53,7 @@ func storeGoroutines() []string {
 }
 
 func TestCloseTwice(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	n := newNode(t, "n1").open()
 	store := n.Store
@@ -72,6 +75,7 @@ func TestCloseTwice(t *testing.T) {
 
 // TestCloseIsBounded checks that Close returns at its deadline while the disk hangs.
 func TestCloseIsBounded(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	n := newCluster(t, 1)[0]
 	release := n.hangDisk()

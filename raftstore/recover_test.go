@@ -215,6 +215,7 @@ func TestRecoverRefuses(t *testing.T) {
 
 // TestRecoveredNodeWaitsForOldLeases checks rule L4 after a recovery: barriers wait for leases that former members may still hold.
 func TestRecoveredNodeWaitsForOldLeases(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	const length = 2 * time.Second
 	c := newLeased(t, 3, length, nil)

@@ -25,6 +25,7 @@ func TestBoottime(t *testing.T) {
 }
 
 func TestEveryNodeGetsALease(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newLeased(t, 3, time.Second, nil)
 	leader := leaderOf(t, c.nodes)
@@ -55,6 +56,7 @@ func TestEveryNodeGetsALease(t *testing.T) {
 
 // TestNoLeaseBeforeAdoptingTable checks rule L1: a node gets no lease until its router has adopted the leader's table.
 func TestNoLeaseBeforeAdoptingTable(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	n := newCluster(t, 1)[0]
 	resptest.WaitFor(t, "the ledger", func() bool { return n.leadership.leases.Load() != nil })
@@ -74,6 +76,7 @@ func TestNoLeaseBeforeAdoptingTable(t *testing.T) {
 // TestLeaseNeedsLaterEntry checks rule L1: a renewal is granted only by an entry written after its arrival, not by one already in
 // flight.
 func TestLeaseNeedsLaterEntry(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	entries, release := make(chan struct{}), make(chan struct{})
 	gate := func(ctx context.Context) error {
@@ -163,6 +166,7 @@ func TestLeaseNeedsLaterEntry(t *testing.T) {
 
 // TestLeaseCountsFromRequest checks rule L1: a lease starts when it is requested, however late the reply is.
 func TestLeaseCountsFromRequest(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	n := newNode(t, "n1").open()
 	resptest.WaitFor(t, "a table", func() bool { return n.leadership.leases.Load() != nil && settled(n) })
@@ -197,6 +201,7 @@ func TestMutants(t *testing.T) {
 
 // TestDeposedLeaderGrantsNothing checks rule L1: the ledger of a past term grants no leases and completes no barriers.
 func TestDeposedLeaderGrantsNothing(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newLeased(t, 3, 2*time.Second, nil)
 	leader := leaderOf(t, c.nodes)
@@ -224,6 +229,7 @@ func TestDeposedLeaderGrantsNothing(t *testing.T) {
 
 // TestPartitionedNodeLosesLease checks that a lease expires on time during a partition, and returns afterward.
 func TestPartitionedNodeLosesLease(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newLeased(t, 3, time.Second, fastElections)
 	for _, victim := range []*node{others(c.nodes, leaderOf(t, c.nodes))[0], leaderOf(t, c.nodes)} {
@@ -256,6 +262,7 @@ func TestLeasesOutlastAHangingDisk(t *testing.T) {
 }
 
 func TestStoppedNodeHasNoLease(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newLeased(t, 3, time.Second, fastElections)
 	leader := leaderOf(t, c.nodes)
@@ -324,6 +331,7 @@ func reporter(cfg *Config) {
 
 // TestReports checks that only the leader has the members' reports, including its own, and that a new leader collects them again.
 func TestReports(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	nodes := newClusterWith(t, 3, reporter)
 	for range 2 {
@@ -377,6 +385,7 @@ func TestNodesRenewTogether(t *testing.T) {
 }
 
 func TestReportsAreKeptByProcess(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	message := func(starts uint64, text string) lease.Renewal {
 		return lease.Renewal{ID: "n1", Incarnation: "i", Starts: starts, Report: []byte(text)}

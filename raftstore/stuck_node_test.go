@@ -22,6 +22,7 @@ func (c *leased) passBarrier(t *testing.T, nodes []*node) {
 }
 
 func TestFailedDiskBlocksNoBarrier(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for _, tt := range []struct {
 		name          string

@@ -195,6 +195,7 @@ func TestHungGroupDelaysNoOtherWaiter(t *testing.T) {
 
 // TestBlockedClientSeesUnreportedChanges covers changes for which servers send no invalidation (COMMANDS B13).
 func TestBlockedClientSeesUnreportedChanges(t *testing.T) {
+	resptest.EveryServer(t)
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
 	w, other := dialWire(t, r), dialWire(t, r)

@@ -49,6 +49,7 @@ func TestModuleCommands(t *testing.T) {
 
 // TestEveryKeyedCommandIsKnown checks that the router accepts every keyed command that the server lists.
 func TestEveryKeyedCommandIsKnown(t *testing.T) {
+	resptest.EveryServer(t)
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
 	all := resptest.Do(t, servers[0].Client(t), "COMMAND")

@@ -228,6 +228,7 @@ func TestClientKillSlowReader(t *testing.T) {
 
 // TestClientKillUnderLoad checks that killing clients with requests in flight does not affect others.
 func TestClientKillUnderLoad(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
 	clients, stop := startTagged(t, r, servers[0].Addr, 2)

@@ -20,6 +20,7 @@ import (
 
 // TestStopDelivers checks that requests in flight complete before the router stops.
 func TestStopDelivers(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
 	var clients []*wire
@@ -89,6 +90,7 @@ func connects(addr string) bool {
 
 // TestStopIsBounded checks that hung servers, stalled readers and pending admin commands cannot block Stop.
 func TestStopIsBounded(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
 	setBig(t, dialWire(t, r), "big", 16<<20)
@@ -118,6 +120,7 @@ func TestStopIsBounded(t *testing.T) {
 
 // TestDrain checks that each client is closed as soon as it is idle, and never in the middle of a request or pipeline.
 func TestDrain(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
 	if ok, why := r.Ready(); !ok {
@@ -158,6 +161,7 @@ func TestDrain(t *testing.T) {
 
 // TestDrainDelay checks that a node serves old and new clients during drain-delay, but fails PING and Ready.
 func TestDrainDelay(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	v := newLive(t, 1, Config{}, "drain-delay", "1m")
 	old := dialWire(t, v.r)
@@ -183,6 +187,7 @@ func TestDrainDelay(t *testing.T) {
 // TestStopInAPipeline stops a client that is never idle. It must receive the replies to all dispatched requests in order, followed
 // by EOF instead of a reset.
 func TestStopInAPipeline(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
 	w := dialWire(t, r)
@@ -223,6 +228,7 @@ func TestStopInAPipeline(t *testing.T) {
 
 // TestStopWhileConnecting checks that connections being established neither block Stop nor leak.
 func TestStopWhileConnecting(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	servers := startNamed(t, "a", "b")
 	for round := range 15 {
@@ -260,6 +266,7 @@ func TestStopWhileConnecting(t *testing.T) {
 
 // TestStopLeavesNothing checks for leaked goroutines and descriptors. It counts them per process, so it is not parallel.
 func TestStopLeavesNothing(t *testing.T) {
+	resptest.Race(t)
 	resptest.CheckLeaks(t)
 	servers := startNamed(t, "a", "b")
 	before := descriptors(t)
@@ -307,6 +314,7 @@ func descriptors(tb testing.TB) int {
 }
 
 func TestStopBeforeStart(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	r, err := New(Config{Addr: "127.0.0.1:0"}, echoAdmin{})
 	if err != nil {

@@ -221,6 +221,7 @@ func TestBackPressure(t *testing.T) {
 
 // TestWritesOfAClientThatDoesNotRead checks that such a client is paused with bounded memory, and gets all replies once it reads.
 func TestWritesOfAClientThatDoesNotRead(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	r, _ := newCluster(t, 2, Config{})
 	w := dialWire(t, r)

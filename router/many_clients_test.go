@@ -94,6 +94,7 @@ func affordable(tb testing.TB) int {
 
 // TestManyClients is not parallel: it measures memory and takes most descriptors.
 func TestManyClients(t *testing.T) {
+	resptest.Long(t)
 	r, servers := newCluster(t, 2, Config{Loops: 2})
 	n := affordable(t)
 	one, two := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
@@ -168,6 +169,7 @@ func waitClients(t *testing.T, r *Router, n int) {
 
 // TestLoops runs the same workload on one loop and on several.
 func TestLoops(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	servers := []string{resptest.StartRedis(t).Addr, resptest.StartRedis(t).Addr}
 	for _, loops := range []int{1, 2, 4} {

@@ -29,6 +29,7 @@ func gatherMetrics(tb testing.TB, g prometheus.Gatherer) (metrics map[string]*dt
 }
 
 func TestMetricsCountWhatWasSent(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
 	registry := prometheus.NewPedanticRegistry()

@@ -15,6 +15,7 @@ import (
 
 // TestL3HoldParksNewRequests checks that requests for paused slots wait in order while other slots are served.
 func TestL3HoldParksNewRequests(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	m := newMover(t, Config{})
 	key, other := m.keys(1, "k")[0], keysOf(m.r, 2, 1, "other")[0]
@@ -40,6 +41,7 @@ func TestL3HoldParksNewRequests(t *testing.T) {
 
 // TestL3HoldWaitsForRequestsInFlight checks that a pause is not acknowledged while a request for its slots is in flight.
 func TestL3HoldWaitsForRequestsInFlight(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	m := newMover(t, Config{Loops: 2})
 	key := m.keys(1, "k")[0]
@@ -64,6 +66,7 @@ func waitInflight(tb testing.TB, r *Router, want int32) {
 // TestL3TimedOutRequestsAreInFlight checks that a timed-out write, which may still run, delays a pause until its connection is
 // killed.
 func TestL3TimedOutRequestsAreInFlight(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	m := newMover(t, Config{})
 	key := m.timeOut()
@@ -77,6 +80,7 @@ func TestL3TimedOutRequestsAreInFlight(t *testing.T) {
 // TestL3RestartedServerRunsNothingOld checks that once a server has a new run ID, requests sent to its previous process stop
 // counting as in flight.
 func TestL3RestartedServerRunsNothingOld(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	m := newMover(t, Config{})
 	m.timeOut()
@@ -159,6 +163,7 @@ func TestLeases(t *testing.T) {
 
 // TestL2LeaseIsCheckedAgainAtReply checks that a lease expiring during a request yields "outcome unknown" and closes the client.
 func TestL2LeaseIsCheckedAgainAtReply(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	var now, until atomic.Int64
 	now.Store(1)
@@ -190,6 +195,7 @@ func TestL2LeaseIsCheckedAgainAtReply(t *testing.T) {
 // TestL4NewConnectionsNeedTheLease checks that queued requests are not sent on a connection that opens after the lease has expired.
 // By then the leader has fenced the node's other connections.
 func TestL4NewConnectionsNeedTheLease(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	var now, until atomic.Int64
 	now.Store(1)
@@ -214,6 +220,7 @@ func TestL4NewConnectionsNeedTheLease(t *testing.T) {
 // TestL3FormerProcessIsDrained checks that a new process does not acknowledge a pause while a hung server may still run its
 // predecessor's requests.
 func TestL3FormerProcessIsDrained(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	server, other := resptest.StartRedis(t), resptest.StartRedis(t)
 	state := newState(t, server.Addr, other.Addr)

@@ -11,6 +11,7 @@ import (
 
 func TestModuleWithUndeclaredKeys(t *testing.T) {
 	t.Parallel()
+	resptest.Long(t)
 	if _, err := exec.LookPath("cc"); err != nil {
 		resptest.Unavailable(t, "needs a C compiler: %v", err)
 	}

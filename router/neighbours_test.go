@@ -14,8 +14,10 @@ import (
 
 // These tests check that a node shows who uses a server, and keeps one client from hurting the others.
 
-// spinScript keeps the server busy for ARGV[1] microseconds, and counts its calls in KEYS[1].
-const spinScript = `local function now() local t = redis.call('TIME') return t[1] * 1e6 + t[2] end
+// spinScript keeps the server busy for ARGV[1] microseconds, and counts its calls in KEYS[1]. Newer servers freeze TIME during a
+// script, but have os.clock.
+const spinScript = `local function now() if rawget(_G, 'os') then return os.clock() * 1e6 end
+local t = redis.call('TIME') return t[1] * 1e6 + t[2] end
 local n, over = redis.call('INCR', KEYS[1]), now() + ARGV[1] while now() < over do end return n`
 
 // newProbedRouter returns a router with one loop that knows its server to be up.
@@ -39,6 +41,7 @@ func (w *wire) skip(n int) {
 
 // TestSlowPipelineLeavesRoomForOthers counts the requests that are queued ahead of any other client. Plain Redis runs about 500 at a time.
 func TestSlowPipelineLeavesRoomForOthers(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	server := resptest.StartRedis(t)
 	r := newProbedRouter(t, server, Health{})
@@ -59,6 +62,7 @@ func TestSlowPipelineLeavesRoomForOthers(t *testing.T) {
 }
 
 func TestBufferedRepliesEvictNothing(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	const maxMemory = 32 << 20
 	value := strings.Repeat("v", 250<<10)
@@ -102,6 +106,7 @@ func TestBufferedRepliesEvictNothing(t *testing.T) {
 }
 
 func TestUsageNamesTheClientsBehindTheLoad(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	r := newProbedRouter(t, resptest.StartRedis(t), Health{})
 	busy, costly := dialWire(t, r), dialWire(t, r)

@@ -65,6 +65,7 @@ func (n *promoter) connected(server *resptest.Server) int {
 // TestF3PromotionPausesGroup checks that every request that needs the group waits and is then served by the new master, while other
 // requests proceed.
 func TestF3PromotionPausesGroup(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
 	key, other := keysOf(n.r, 1, 1, "k")[0], keysOf(n.r, 2, 1, "o")[0]
@@ -111,6 +112,7 @@ func TestF3PromotionPausesGroup(t *testing.T) {
 
 // TestF3SwitchoverDrains checks that a switchover waits for the requests in flight on the old master.
 func TestF3SwitchoverDrains(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
 	key := keysOf(n.r, 1, 1, "k")[0]
@@ -130,6 +132,7 @@ func TestF3SwitchoverDrains(t *testing.T) {
 // TestF3FailoverAbandonsTheOldMaster checks that a failover does not wait for a hung master. Pending requests fail immediately,
 // timed-out ones stop counting, and the old master gets no more requests even if it recovers.
 func TestF3FailoverAbandonsTheOldMaster(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
 	keys := keysOf(n.r, 1, 2, "k")
@@ -185,6 +188,7 @@ func inflightOf(r *Router) (sum int32) {
 
 // TestF3CanceledFailoverCountsRequestsAgain checks that if the master stays, its unsettled requests block migrations again.
 func TestF3CanceledFailoverCountsRequestsAgain(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	n := newPromoter(t, Config{})
 	key := fmt.Sprintf("k{%s}", resptest.Tag(3))
@@ -207,6 +211,7 @@ func TestF3CanceledFailoverCountsRequestsAgain(t *testing.T) {
 
 // TestL3LatePartHoldsItsOwnSlots checks that a timed-out part of a split command blocks only its own slots.
 func TestL3LatePartHoldsItsOwnSlots(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	n := newPromoter(t, Config{})
 	key, other := keysOf(n.r, 1, 1, "k")[0], keysOf(n.r, 2, 1, "o")[0]
@@ -232,6 +237,7 @@ func TestL3LatePartHoldsItsOwnSlots(t *testing.T) {
 
 // TestF3ReplacedUnderItsAddress checks that an empty replacement at the dead master's address receives none of the old requests.
 func TestF3ReplacedUnderItsAddress(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	n := newPromoter(t, Config{})
 	key := keysOf(n.r, 1, 1, "k")[0]

@@ -63,6 +63,7 @@ func TestReplyOffKeepsPushes(t *testing.T) {
 
 // TestMessageReachesEveryNodeOnce covers subscribers on different loops and nodes, and each way to publish (COMMANDS P1).
 func TestMessageReachesEveryNodeOnce(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{Loops: 2})
 	other := newRouter(t, Config{}, newState(t, servers[0].Addr, servers[1].Addr))
@@ -94,6 +95,7 @@ func TestMessageReachesEveryNodeOnce(t *testing.T) {
 
 // TestConfirmedSubscriberMissesNothing delays one master's confirmation (COMMANDS P2).
 func TestConfirmedSubscriberMissesNothing(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	r, servers := newCluster(t, 2, Config{})
 	channel := keysOf(r, 2, 1, "c")[0]
@@ -115,6 +117,7 @@ func TestConfirmedSubscriberMissesNothing(t *testing.T) {
 
 // TestOutputLimitDoesNotLimitSubscriptions checks that a server's output window does not apply to listeners (COMMANDS P2).
 func TestOutputLimitDoesNotLimitSubscriptions(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{Loops: 1})
 	r.SetHealth(map[string]Health{servers[0].Addr: {Usable: true, OutputLimit: usualReply}})
@@ -179,6 +182,7 @@ func TestMessagesOfOneSlotKeepTheirOrder(t *testing.T) {
 
 // TestSwitchoverLosesNoMessage checks that a switchover neither loses nor duplicates messages, and closes no client (COMMANDS P4).
 func TestSwitchoverLosesNoMessage(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 2})
 	channel := keysOf(n.r, 1, 1, "a")[0]

@@ -244,6 +244,7 @@ func TestRealReplica(t *testing.T) {
 // TestRouteChangeUnderLoad changes masters and members every few milliseconds. No client may get an error or another request's
 // reply.
 func TestRouteChangeUnderLoad(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	servers := startNamed(t, "same", "same")
 	const keys = 500

@@ -14,6 +14,7 @@ import (
 // TestL4QueuedRequestIsDroppedAfterLeaseLapse checks that a node that loses and regains its lease does not send requests that were
 // queued on an opening connection, since their slots may have migrated.
 func TestL4QueuedRequestIsDroppedAfterLeaseLapse(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	var now, until atomic.Int64
 	now.Store(1)
@@ -49,6 +50,7 @@ func TestL4QueuedRequestIsDroppedAfterLeaseLapse(t *testing.T) {
 
 // TestL3PauseWaitsForFlush checks that every pause waits for a pending FLUSHALL, which could delete newly migrated keys.
 func TestL3PauseWaitsForFlush(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	for _, at := range []int{0, 1} {
 		for _, name := range []string{"FLUSHALL", "FLUSHDB"} {
@@ -73,6 +75,7 @@ func TestL3PauseWaitsForFlush(t *testing.T) {
 // TestL2NoServiceBeforeTheFirstLease checks that a restarted node does not trust its stored table, regardless of on-quorum-loss.
 // Requests wait for the first lease until hold-deadline.
 func TestL2NoServiceBeforeTheFirstLease(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	for _, mode := range []string{"reads", "serve"} {
 		t.Run(mode, func(t *testing.T) {
@@ -111,6 +114,7 @@ func TestL2NoServiceBeforeTheFirstLease(t *testing.T) {
 
 // TestL3PauseWaitsForFlushOfPreviousProcess covers a FLUSHALL that a killed process left pending on the migration's target.
 func TestL3PauseWaitsForFlushOfPreviousProcess(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	server, target := resptest.StartRedis(t), resptest.StartRedis(t)
 	state := newState(t, server.Addr, target.Addr)
@@ -130,6 +134,7 @@ func TestL3PauseWaitsForFlushOfPreviousProcess(t *testing.T) {
 
 // TestL3TimedOutReadsDoNotDelayPause checks that a dead replica cannot block a migration: a late read changes nothing.
 func TestL3TimedOutReadsDoNotDelayPause(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	master, replica, target := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
 	state := newState(t)
@@ -154,6 +159,7 @@ func TestL3TimedOutReadsDoNotDelayPause(t *testing.T) {
 
 // TestL3TimedOutFlushDelaysOnlyItsServer checks that migrations between other servers proceed.
 func TestL3TimedOutFlushDelaysOnlyItsServer(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	for hung := 1; hung <= 3; hung++ {
 		t.Run(fmt.Sprint("at group ", hung), func(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"codis/raftstore/topology"
 	"codis/router/internal/scripts"
@@ -35,6 +36,7 @@ var scriptForms = map[string]string{
 
 // A generated script either gets the reply and the effect that it has on Redis, or an error. It never writes a key on the wrong server.
 func TestCheckedScriptsMatchRedisOrFail(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	r, servers := newCluster(t, 3, Config{Loops: 1})
@@ -84,6 +86,9 @@ func TestCheckedScriptsMatchRedisOrFail(t *testing.T) {
 			call[0], call[1] = "EVALSHA", scripts.SHA([]byte(script))
 		}
 		_ = r.eachLoop(t.Context(), func(l *loop) { l.scriptSampler.paidUntil = int64(i%5) << 60 }) // rehearsals would hide the fence
+		for _, w := range []*wire{p.routed, p.plain} {
+			_ = w.conn.SetDeadline(time.Now().Add(testTimeout)) // the timeout applies to each script
+		}
 		got := p.routed.do(call...)
 		if got[0] == '-' && (strings.Contains(got, "CROSSSLOT") || strings.Contains(got, "script-keys check")) {
 			outcomes[form+" failed"]++
@@ -119,6 +124,7 @@ func storedKeys(t *testing.T, servers []*resptest.Server, db string) (n int) {
 }
 
 func TestStoppedScriptExplainsItself(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	r, _ := newCluster(t, 2, Config{Loops: 1}, "colocate", "suggest")

@@ -17,7 +17,10 @@ import (
 
 func TestSampledScriptRepliesLikeRedis(t *testing.T) { testWrappedScripts(t, 1) }
 
-func TestCheckedScriptRepliesLikeRedis(t *testing.T) { testWrappedScripts(t, 2) }
+func TestCheckedScriptRepliesLikeRedis(t *testing.T) {
+	resptest.Long(t)
+	testWrappedScripts(t, 2)
+}
 
 func testWrappedScripts(t *testing.T, groups int) {
 	t.Parallel()
@@ -129,6 +132,12 @@ func TestFunctionIsReportedUnlessItIsChecked(t *testing.T) {
 	if got := suggested(t, r); !strings.HasPrefix(got, "[script f has run") {
 		t.Errorf("suggested %s", got)
 	}
+	// On a busy machine the first rehearsal exceeds slowCall, which would prevent the second.
+	_ = r.eachLoop(t.Context(), func(l *loop) {
+		for _, schedule := range l.scriptSampler.schedules {
+			schedule.slow = false
+		}
+	})
 	w.wantPart("$-1", "FCALL f 1 k 2")
 	w.wantReply(bulk("5002"), "GET", "k")
 	if got := r.Affinities(t.Context()); len(got) > 0 {

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+
+	"codis/router/resp/resptest"
 )
 
 // setting applies alternating setting names and values, and waits until every loop has adopted them.
@@ -27,6 +29,7 @@ var serverTimes = regexp.MustCompile(`^\(queue=\d{1,4}us server=\d{5,}us@127\.0\
 
 // TestSlowLog reads the slow log with a client library that rejects extra fields.
 func TestSlowLog(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{})
 	client := redis.NewClient(&redis.Options{Addr: r.Addr(), Protocol: 2, MaxRetries: -1, ReadTimeout: testTimeout, ClientName: "tester"})
@@ -85,6 +88,7 @@ func TestSlowLog(t *testing.T) {
 
 // TestSlowLogRecordsTimeouts checks that a timed-out request is logged.
 func TestSlowLogRecordsTimeouts(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	r, servers := newCluster(t, 1, Config{})
 	w := dialWire(t, r)

@@ -5,10 +5,12 @@ import (
 	"testing"
 
 	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
 )
 
 // TestReportsKeepTheRoutes checks that a job report changes only the table's epoch, while other entries rebuild the table.
 func TestReportsKeepTheRoutes(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	m := newMover(t, Config{})
 	built := func() (number uint64, holds map[int]*hold) {

@@ -21,7 +21,6 @@ func TestTransactionsMatchRedis(t *testing.T) {
 		for _, line := range []string{
 			"EXEC", "DISCARD", "MULTI", "EXEC",
 			"MULTI", "SET {a}1 x", "GET {a}1", "MGET {a}1 {a}2", "HSET {a}h f v", "HGETALL {a}h", "INCR {a}1", "PING", "ECHO hi", "EXEC", "GET {a}1",
-			"MULTI", "MULTI", "WATCH a", "SET {a}1 y", "EXEC", "GET {a}1",
 			"MULTI", "SET {a}1 z", "DISCARD", "GET {a}1",
 			"MULTI", "SET {a}1", "SET {a}1 z", "EXEC", "GET {a}1",
 			"MULTI", "NOSUCH {a}1", "EXEC", "MULTI", "CONFIG NOSUCH", "EXEC",
@@ -33,6 +32,15 @@ func TestTransactionsMatchRedis(t *testing.T) {
 			"WATCH {a}1", "SET {a}1 1", "MULTI", "DISCARD", "MULTI", "INCR {a}1", "EXEC",
 			"WATCH {a}1", "MULTI", "EXEC", "WATCH",
 		} {
+			p.same(strings.Fields(line)...)
+		}
+	})
+}
+
+func TestNestedMultiMatchesRedis(t *testing.T) {
+	resptest.NeedsRedis(t) // Valkey 9 also aborts the transaction
+	inBothProtocols(t, func(t *testing.T, p *pair, _ *Router) {
+		for _, line := range []string{"MULTI", "MULTI", "WATCH a", "SET {a}1 y", "EXEC", "GET {a}1"} {
 			p.same(strings.Fields(line)...)
 		}
 	})

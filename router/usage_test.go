@@ -10,6 +10,7 @@ import (
 
 // TestUsage checks that a node reports the commands, hot keys and slow requests of all nodes, including those in transactions.
 func TestUsage(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	server := resptest.StartRedis(t)
 	var second *Router

@@ -62,6 +62,7 @@ func TestWaitDoubtsWritesBeforeFailover(t *testing.T) {
 
 // TestWAITAOF compares the replies with a redis-server's.
 func TestWAITAOF(t *testing.T) {
+	resptest.EveryServer(t)
 	resptest.Needs(t, 7, 2)
 	t.Parallel()
 	p, _ := newPair(t, 1)

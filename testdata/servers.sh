@@ -3,7 +3,8 @@
 # DIR/NAME/redis-server, so that a test runs against one of them with
 # PATH=DIR/NAME:$PATH. They are Debian's packages of other suites, fetched and
 # verified by apt into a root of their own under DIR, with their own C library;
-# nothing is installed on the machine and no root is needed.
+# nothing is installed on the machine and no root is needed. Redis 8.8, Valkey 9.1
+# and MinIO come from conda-forge, and need micromamba.
 set -eu
 
 dir=${1:?usage: servers.sh DIR [NAME...]}
@@ -12,10 +13,6 @@ shift
 mirror=${DEBIAN_MIRROR:-http://deb.debian.org/debian}
 mkdir -p "$dir"
 dir=$(cd "$dir" && pwd)
-
-for tool in apt-get dpkg-deb; do
-	command -v "$tool" >/dev/null || { echo "servers.sh needs $tool: it runs on Debian and its relatives" >&2; exit 1; }
-done
 
 # suites names where a server's package is, and where its libraries are.
 suites() {
@@ -26,11 +23,12 @@ suites() {
 	valkey-8.1) echo "trixie" ;;
 	valkey-9 | libraries) echo "sid" ;;
 	redisearch) echo "bookworm" ;;
-	*) echo "servers.sh knows redis-6.0 redis-8.0 valkey-8.0 valkey-8.1 valkey-9, not $1" >&2; exit 1 ;;
+	*) echo "servers.sh knows redis-6.0 redis-8.0 redis-8.8 valkey-8.0 valkey-8.1 valkey-9 valkey-9.1, not $1" >&2; exit 1 ;;
 	esac
 }
 
 fetch() { # NAME: its package, and all that it needs, unpacked into DIR/NAME/root
+	command -v apt-get >/dev/null || { echo "servers.sh needs apt-get: it runs on Debian and its relatives" >&2; exit 1; }
 	name=$1
 	package=${name%-*}-server
 	[ "$name" != redisearch ] || package=redis-redisearch
@@ -60,7 +58,19 @@ wrap() { # NAME: DIR/NAME/redis-server runs it with its own loader and libraries
 	chmod +x "$dir/$1/redis-server"
 }
 
+conda() { micromamba create -qy -p "$dir/$name" --override-channels -c conda-forge "$@" >&2; }
+
 for name in "$@"; do
+	case "$name" in
+	minio)
+		[ -x "$dir/$name/bin/minio" ] || conda --no-deps minio-server
+		continue
+		;;
+	redis-8.8 | valkey-9.1)
+		[ -x "$dir/$name/bin/redis-server" ] || conda "${name%-*}-server=${name#*-}"
+		[ -x "$dir/$name/redis-server" ] || ln -s bin/redis-server "$dir/$name/redis-server"
+		;;
+	esac
 	if [ "$name" = redisearch ]; then # a module, not a server
 		[ -f "$dir/$name/root/usr/lib/redis/modules/redisearch.so" ] || fetch "$name" </dev/null >&2
 		continue

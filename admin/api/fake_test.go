@@ -45,7 +45,7 @@ func (o *fakeOps) JSON(ctx context.Context, who acl.Caller, args ...string) (jso
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	command := strings.Join(args, " ")
-	if caller := who.Name; caller != "events" {
+	if caller := who.Name; caller != "events" && caller != "series" {
 		o.commands = append(o.commands, command)
 		o.callers = append(o.callers, caller)
 	}

@@ -9,9 +9,11 @@ import (
 	"codis/admin/fleet/supervisor"
 	"codis/migrate/probe"
 	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
 )
 
 func TestWhenServersMove(t *testing.T) {
+	resptest.Race(t)
 	host := func(v View, node, host string) {
 		r := v.Reports[node]
 		r.Host, r.Port, r.Servers = host, 1, map[string]supervisor.Status{node: {PID: 1}}
@@ -60,6 +62,7 @@ func TestWhenServersMove(t *testing.T) {
 }
 
 func TestAwaitedServersAreNeitherReplacedNorLost(t *testing.T) {
+	resptest.Race(t)
 	v := pair()
 	remove := func(node string) {
 		delete(v.State.Nodes, node)

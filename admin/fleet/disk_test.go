@@ -8,9 +8,11 @@ import (
 	"codis/admin/fleet/plan"
 	"codis/admin/fleet/supervisor"
 	"codis/migrate/probe"
+	"codis/router/resp/resptest"
 )
 
 func TestReplicaOnFullDiskIsReplaced(t *testing.T) {
+	resptest.Race(t)
 	v, now := pair(), time.Now()
 	v.Health["b:1"] = probe.Health{State: probe.StateSyncing, RunID: "restarted"}
 	v.Reports["b"] = supervisor.Report{Capacity: 1, DiskFull: true, Servers: map[string]supervisor.Status{"b": {PID: 7}}}

@@ -35,6 +35,7 @@ func pair() View {
 }
 
 func TestWhenReplicaIsReplaced(t *testing.T) {
+	resptest.Race(t)
 	const day = 24 * time.Hour
 	for _, tt := range []struct {
 		name            string
@@ -69,6 +70,7 @@ func TestWhenReplicaIsReplaced(t *testing.T) {
 }
 
 func TestRestartIsWithdrawnWithoutRedundancy(t *testing.T) {
+	resptest.Race(t)
 	for _, tt := range []struct {
 		durability, process string
 		want                bool
@@ -84,6 +86,7 @@ func TestRestartIsWithdrawnWithoutRedundancy(t *testing.T) {
 }
 
 func TestPauseRefusesRequests(t *testing.T) {
+	resptest.Race(t)
 	v := pair()
 	v.State.Settings["server-automation"] = "no"
 	for _, r := range []Request{View.Restart, func(v View) (Change, error) { return v.Scale(Scale{}) }, func(v View) (Change, error) { return v.Drain(Drain{Node: "a"}) }} {
@@ -94,6 +97,7 @@ func TestPauseRefusesRequests(t *testing.T) {
 }
 
 func TestMayStopQueriesTheGroup(t *testing.T) {
+	resptest.Race(t)
 	master := resptest.StartRedis(t, "--repl-diskless-sync-delay", "0")
 	replica := master.StartReplica(t)
 	s, victim := topology.NewState(), topology.ManagedServer{Group: 1, Addr: "127.0.0.1:0"}
@@ -116,6 +120,7 @@ func TestMayStopQueriesTheGroup(t *testing.T) {
 }
 
 func TestSlowStepDelaysOnlyItsGroup(t *testing.T) {
+	resptest.Race(t)
 	started := []plan.Server{{ID: "a", State: plan.Ready}, {ID: "b", Machine: 1, State: plan.Started}}
 	cluster := func() plan.Cluster {
 		return plan.Cluster{Machines: make([]plan.Machine, 2), Replicas: 1, Rebalance: true,
@@ -135,6 +140,7 @@ func TestSlowStepDelaysOnlyItsGroup(t *testing.T) {
 }
 
 func TestRemovalsKeepClusterUnsettled(t *testing.T) {
+	resptest.Race(t)
 	v := pair()
 	v.State.Fleet.Replicas, v.State.Fleet.Servers = 0, v.State.Fleet.Servers[:1]
 	v.Reports["a"].Servers["a"] = supervisor.Status{PID: 7, RunID: "a"}

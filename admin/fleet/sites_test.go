@@ -10,6 +10,7 @@ import (
 	"codis/migrate/probe"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
 )
 
 // shortStandby returns pair with an in-sync replica, and a standby whose only node has no room.
@@ -31,6 +32,7 @@ func shortStandby() View {
 }
 
 func TestShortageAtTheStandbyBlocksOnlyNewGroups(t *testing.T) {
+	resptest.Race(t)
 	v := shortStandby()
 	if _, err := v.Drain(Drain{Node: "a"}); err != nil {
 		t.Errorf("drain: %v", err)
@@ -44,6 +46,7 @@ func TestShortageAtTheStandbyBlocksOnlyNewGroups(t *testing.T) {
 }
 
 func TestScaleDoesNotDependOnTheStandby(t *testing.T) {
+	resptest.Race(t)
 	for kind, depends := range map[topology.TaskKind]bool{topology.TaskScale: false, topology.TaskRestart: true} {
 		v, leader, now := shortStandby(), &term{}, time.Now()
 		v.State.Fleet.Task = topology.Task{Kind: kind, State: topology.JobRunning}
@@ -58,6 +61,7 @@ func TestScaleDoesNotDependOnTheStandby(t *testing.T) {
 }
 
 func TestInterruptedPromotionCanBeUndone(t *testing.T) {
+	resptest.Race(t)
 	v := shortStandby()
 	delete(v.Reports, "w")
 	if _, err := WithSites("east", "west")(v); err == nil {

@@ -6,9 +6,11 @@ import (
 	"codis/migrate/probe"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
 )
 
 func TestStopRisk(t *testing.T) {
+	resptest.Race(t)
 	for _, tt := range []struct {
 		name   string
 		change func(v View)

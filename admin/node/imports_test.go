@@ -8,10 +8,13 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"codis/router/resp/resptest"
 )
 
 // TestImports checks that only raftstore imports hashicorp/raft, and that product code imports no test helpers.
 func TestImports(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for _, p := range listPackages(t) {
 		for _, imported := range p.Imports {

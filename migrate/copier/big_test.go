@@ -5,12 +5,14 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"codis/migrate/mover"
 	"codis/router/resp/resptest"
 )
 
 func TestBigKeysUnderWrites(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	const debug = "--enable-debug-command"
 	for name, source := range map[string]func(testing.TB, ...string) *resptest.Server{"same version": resptest.StartRedis, "downgrade": resptest.StartNewer} {
@@ -32,7 +34,10 @@ func TestBigKeysUnderWrites(t *testing.T) {
 				for _, write := range writes {
 					from.Do(t, strings.Fields(write)...)
 				}
-				resptest.WaitFor(t, "equal data", func() bool { return from.Do(t, "DEBUG", "DIGEST") == to.Do(t, "DEBUG", "DIGEST") })
+				resptest.WaitFor(t, "equal data", func() bool {
+					time.Sleep(200 * time.Millisecond) // constant digests would keep the servers too busy for the copy
+					return from.Do(t, "DEBUG", "DIGEST") == to.Do(t, "DEBUG", "DIGEST")
+				})
 			}
 			client, stopped := from.Client(t), make(chan struct{})
 			go func() { // exits when the source is fenced

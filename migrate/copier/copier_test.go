@@ -98,6 +98,7 @@ func TestRunSurvivesTargetOutages(t *testing.T) {
 // TestFullTargetBoundsTheDirtySet checks that the scan waits for a full target, and that the copy fails only if client writes
 // overflow the dirty set.
 func TestFullTargetBoundsTheDirtySet(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	const keys = 20_000
 	for _, overflow := range []bool{false, true} {

@@ -24,6 +24,7 @@ var quickly = []string{"down-after", "500ms", "busy-after", "500ms"}
 // TestFailoverOfAKilledMaster checks that the replica with the highest offset is promoted, that the other servers replicate from
 // it, and that the loss is recorded.
 func TestFailoverOfAKilledMaster(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 2, settings: quickly})
 	c.first.Do(t, "SET", "k", "v")
@@ -55,6 +56,7 @@ func TestFailoverOfAKilledMaster(t *testing.T) {
 
 // TestFailoverOfAHungMaster checks that the unreplicated writes of a suspended master are counted when it returns.
 func TestFailoverOfAHungMaster(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, settings: quickly})
 	replica := c.others()[0]
@@ -183,6 +185,7 @@ func TestIntervalDoesNotSpareADeadMaster(t *testing.T) {
 
 // TestSwitchover checks that no write is lost and that the old master needs no full resynchronization.
 func TestSwitchover(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	// A PING from the old master during the switchover would force a full resynchronization.
 	c := newCluster(t, clusterSpec{replicas: 2, args: []string{"--repl-ping-replica-period", "3600"}})

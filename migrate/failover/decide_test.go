@@ -17,6 +17,7 @@ import (
 )
 
 func TestManualRoleChangesAreReverted(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 2})
 	external := resptest.StartRedis(t)
@@ -60,6 +61,7 @@ func TestManualRoleChangesAreReverted(t *testing.T) {
 // TestDetachedIsLeftAlone checks that a pending role change is dropped when its server is detached, because the server may join
 // another group.
 func TestDetachedIsLeftAlone(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1})
 	replica := c.others()[0]
@@ -90,6 +92,7 @@ func TestGroupKeyIsRestoredAfterFlush(t *testing.T) {
 // TestNextLeaderResumesPromotion checks that a new controller completes a recorded promotion, whether or not the candidate has
 // already applied it.
 func TestNextLeaderResumesPromotion(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	for _, promoted := range []bool{false, true} {
 		t.Run(fmt.Sprintf("promoted %v", promoted), func(t *testing.T) {
@@ -123,6 +126,7 @@ func TestNextLeaderResumesPromotion(t *testing.T) {
 // TestAbandonedPromotion checks that a candidate that applied an aborted promotion becomes a replica again, although its epoch is
 // higher than its master's.
 func TestAbandonedPromotion(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	c := newCluster(t, clusterSpec{replicas: 1, asleep: true})
 	to := c.others()[0]

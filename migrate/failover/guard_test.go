@@ -111,6 +111,7 @@ func TestGuardProtectsReplicasFromEmptyMaster(t *testing.T) {
 
 // TestRepeatedEmptyRestartsLoseNothing kills each new master and immediately restarts it empty (SAFETY F4).
 func TestRepeatedEmptyRestartsLoseNothing(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 2})
@@ -178,6 +179,7 @@ func TestGuardMasterWithData(t *testing.T) {
 // TestGuardIsRestored deletes the user, changes a replica's password and restarts a replica. The first two need no full
 // resynchronization.
 func TestGuardIsRestored(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 2})
@@ -236,6 +238,7 @@ func TestGuardRewritten(t *testing.T) {
 
 // TestGuardTwoChannels checks that the guard user may use dual-channel replication.
 func TestGuardTwoChannels(t *testing.T) {
+	resptest.EveryServer(t)
 	t.Parallel()
 	needsACL(t)
 	option := ""
@@ -317,6 +320,7 @@ func TestGuardForbidden(t *testing.T) {
 
 // TestGuardSwitchover checks that every switchover generates a new password and that all replicas reconnect.
 func TestGuardSwitchover(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 2})

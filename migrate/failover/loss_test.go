@@ -269,6 +269,7 @@ func TestLossCountCoversExternalWriter(t *testing.T) {
 // TestSwitchoverCountsExternalWrites checks that writes made directly to the old master during a switchover are counted before it
 // is demoted.
 func TestSwitchoverCountsExternalWrites(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	resptest.Needs(t, 6, 2) // for CLIENT UNPAUSE
 	c := newCluster(t, clusterSpec{replicas: 1, hold: "KEPT"})

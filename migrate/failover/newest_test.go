@@ -69,6 +69,7 @@ func (c *cluster) waitRecovered() *resptest.Server {
 // TestNewestCopyWins restarts all servers, for each mix of persistence, and expects the newest copy to win without an operator
 // (SAFETY F4). The last writes only overwrite a value, so neither key counts nor heartbeats need to differ.
 func TestNewestCopyWins(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	needsSavedOffset(t)
 	modes := map[string][]string{"rdb": nil, "aof": durableArgs}

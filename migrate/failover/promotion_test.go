@@ -123,6 +123,7 @@ func TestDelayedWriteIsDropped(t *testing.T) {
 // TestSwitchoverDialsWhileNodesDrain checks that dialing overlaps the barrier, and is repeated if a long barrier lets the
 // connections time out.
 func TestSwitchoverDialsWhileNodesDrain(t *testing.T) {
+	resptest.Race(t)
 	t.Parallel()
 	for _, long := range []bool{false, true} {
 		t.Run(fmt.Sprintf("a long barrier %v", long), func(t *testing.T) {

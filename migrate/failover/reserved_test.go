@@ -7,11 +7,13 @@ import (
 	"codis/migrate/fence"
 	"codis/migrate/position"
 	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
 )
 
 // TestScriptsCannotBreakReservedKeys applies a careless script to every key. The leader must repair the reserved keys, and promote
 // a replica even if it had no time for that.
 func TestScriptsCannotBreakReservedKeys(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for name, change := range map[string]string{
 		"encoded":       `redis.call('SET',k,cjson.encode({redis.call('GET',k)}))`,

@@ -16,6 +16,7 @@ import (
 
 // TestListsWhatAScanFinds compares the index with SCAN after writes, an interrupted listing, and each way of losing the index.
 func TestListsWhatAScanFinds(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for name, test := range map[string]struct {
 		event func(*testing.T, *resptest.Server, *Index)

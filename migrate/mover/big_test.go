@@ -68,6 +68,7 @@ func (b *bigKey) finish() {
 
 // TestBigKeysConverge checks that a key that is written between all rounds still leaves little work for the cutover.
 func TestBigKeysConverge(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	for name, tc := range map[string]struct {
@@ -122,6 +123,7 @@ func TestRereadKeyDropsItsChunkState(t *testing.T) {
 
 // TestStreamKeepsIdempotentProducers checks that XADD IDMP state from before and during the copy survives (SAFETY K4).
 func TestStreamKeepsIdempotentProducers(t *testing.T) {
+	resptest.EveryServer(t)
 	t.Parallel()
 	needsRedis88(t)
 	b := newBigKey(t, 3000, "'XADD',KEYS[1],i..'-1','f','v'")
@@ -144,6 +146,7 @@ func TestStreamKeepsIdempotentProducers(t *testing.T) {
 
 // TestReplayUnderLoad runs random writes concurrently with snapshots and rounds, and compares the target with a reference server.
 func TestReplayUnderLoad(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	for fill, writes := range map[string][]string{

@@ -23,6 +23,7 @@ func needsRedis88(t *testing.T) {
 
 // TestReplaysAnyType checks that types and commands missing from the command table leave no work for the cutover.
 func TestReplaysAnyType(t *testing.T) {
+	resptest.EveryServer(t)
 	t.Parallel()
 	needsRedis88(t)
 	for fill, write := range map[string]string{"'ARSET',KEYS[1],i,redis.sha1hex(i)": "ARSET @ 7 x", "'VADD',KEYS[1],'VALUES',2,i,7,i": "VREM @ 7"} {
@@ -39,6 +40,7 @@ func TestReplaysAnyType(t *testing.T) {
 
 // TestFieldDoesNotExpireOnTarget lets a field's TTL elapse before the command that removed it reaches the target (SAFETY K5).
 func TestFieldDoesNotExpireOnTarget(t *testing.T) {
+	resptest.EveryServer(t)
 	t.Parallel()
 	needsRedis88(t)
 	b := newBigKey(t, 900, "'HSET',KEYS[1],i,redis.sha1hex(i)")

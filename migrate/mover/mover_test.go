@@ -283,6 +283,7 @@ func (t *trial) tags(n int) (tags []string) {
 // TestTargetMatchesReferenceUnderLoad compares the target, after a migration under mixed load, with a server that was never
 // migrated.
 func TestTargetMatchesReferenceUnderLoad(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	t.Run("whole", func(t *testing.T) { t.Parallel(); moveUnderLoad(t, defaults, 0) })
 	t.Run("in parts", func(t *testing.T) {
@@ -338,6 +339,7 @@ func TestWaitsForReplicas(t *testing.T) {
 // TestWaitForFsyncIsReported checks that a migration reports that it is waiting for the target's disk, and continues after the
 // fsync.
 func TestWaitForFsyncIsReported(t *testing.T) {
+	resptest.EveryServer(t)
 	t.Parallel()
 	tr := newTrial(t, "--appendonly", "yes")
 	cfg, reasons := tr.config(), make(chan string, 1)

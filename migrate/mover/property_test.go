@@ -25,6 +25,8 @@ var seeds = flag.Int("seeds", 12, "number of seeds of TestRandomWrites")
 // TestRandomWrites checks that the target equals the source after a copy under random writes. A third server cannot be the
 // reference, because it would execute SPOP, XADD * and relative TTLs differently.
 func TestRandomWrites(t *testing.T) {
+	resptest.EveryServer(t)
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	tr := newTrial(t, "--hash-max-listpack-entries", "8", "--zset-max-listpack-entries", "8", "--set-max-intset-entries", "8", "--stream-node-max-entries", "8")

@@ -3,11 +3,14 @@ package mover
 import (
 	"strings"
 	"testing"
+
+	"codis/router/resp/resptest"
 )
 
 // TestTargetEvictsNothing copies 25 MB in several shapes to a target limited to 20 MB. The values compress well, so their DUMP
 // payloads understate their size.
 func TestTargetEvictsNothing(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for name, script := range map[string]string{
 		"strings":     `for i=1,25000 do redis.call('SET',KEYS[1]..i,v) end`,

@@ -40,6 +40,7 @@ var kindsOfKeys = []struct{ name, fill, writes string }{
 }
 
 func TestConcurrentWritesReachTheCopy(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for _, kind := range kindsOfKeys {
 		t.Run(kind.name, func(t *testing.T) {
@@ -60,6 +61,7 @@ func TestConcurrentWritesReachTheCopy(t *testing.T) {
 }
 
 func TestUnknownEffectRestartsTheCopy(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for _, test := range []struct{ kind, command string }{
 		{"hash", "DEL k"}, {"set", "SINTERSTORE k other other"}, {"queue", "LSET k 7 x"}, {"queue", "LTRIM k 1 0"}, {"queue", "LREM k 1 7"},
@@ -91,6 +93,7 @@ func TestUnknownEffectRestartsTheCopy(t *testing.T) {
 
 // TestKeepsExpiries checks the TTLs of a key and of its hash fields.
 func TestKeepsExpiries(t *testing.T) {
+	resptest.EveryServer(t)
 	t.Parallel()
 	p := newPair(t, `for i=1,1000 do redis.call('HSET',KEYS[1],i,i) end redis.call('PEXPIREAT',KEYS[1],'99999999999999')`)
 	fields := resptest.ServerVersion(t).Product == "Redis" && resptest.ServerVersion(t).AtLeast(7, 4)

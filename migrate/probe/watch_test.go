@@ -389,12 +389,13 @@ func TestUnusedServersAreProbedRarely(t *testing.T) {
 	commands := func(s *resptest.Server) int64 {
 		return resp.ParseInfo(s.Do(t, "INFO", "stats")).Int("total_commands_processed")
 	}
-	frequent, rare := commands(used), commands(other)
-	time.Sleep(time.Second) // the test counts commands over a period
-	frequent, rare = commands(used)-frequent, commands(other)-rare
-	if rare == 0 || 5*rare > frequent {
-		t.Errorf("%d commands in a second, and %d at a server that is only shown", frequent, rare)
-	}
+	// A stall of the machine lowers the full rate, so any period may show the ratio.
+	resptest.WaitFor(t, "a period with five times as many commands at the server in use", func() bool {
+		frequent, rare := commands(used), commands(other)
+		time.Sleep(time.Second) // the test counts commands over a period
+		frequent, rare = commands(used)-frequent, commands(other)-rare
+		return rare > 1 && 5*rare <= frequent
+	})
 	var last time.Time
 	probetest.Wait(t, p, other.Addr, "two probes at the full rate", func(h probe.Health) bool {
 		p.Show()

@@ -11,6 +11,7 @@ import (
 
 // TestSameValue compares the payloads of two servers, whose hash tables have different orders.
 func TestSameValue(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	a, b := resptest.StartRedis(t).Client(t), resptest.StartRedis(t).Client(t)
 	random := rand.New(rand.NewPCG(1, 2))

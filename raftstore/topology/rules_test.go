@@ -9,6 +9,7 @@ import (
 
 	"codis/raftstore/topology"
 	"codis/raftstore/topology/topologytest"
+	"codis/router/resp/resptest"
 )
 
 func threeGroups(t *testing.T) *topologytest.Memory {
@@ -97,6 +98,7 @@ func randomRuleStep(rng *rand.Rand, s *topology.State, rules []topology.Rule) (t
 // TestRuleJobsAtRandom checks that a key changes group only at the cutover of a batch that includes the key and has paused its
 // slot, that every change of a key's slot is recorded in Stamps and in the journal, and that a Scope stays within its slot.
 func TestRuleJobsAtRandom(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s, rng, one := threeGroups(t).State(), rand.New(rand.NewPCG(1, 1)), 1
 	rules := []topology.Rule{{Name: "a", Prefixes: []string{"1"}, Slot: 5}, {Name: "b", DB: &one, Slot: 400}, {Name: "c", Prefixes: []string{"2"}, Slot: 700},

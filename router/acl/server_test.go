@@ -129,6 +129,7 @@ func TestRulesMatchServer(t *testing.T) {
 }
 
 func TestPatternsMatchServer(t *testing.T) {
+	resptest.Long(t)
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	random := rand.New(rand.NewPCG(3, 4))

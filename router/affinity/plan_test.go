@@ -12,6 +12,7 @@ import (
 
 	"codis/raftstore/topology"
 	"codis/router/acl"
+	"codis/router/resp/resptest"
 )
 
 // planner plays the leader of a cluster in which no keys have to move.
@@ -191,6 +192,7 @@ func TestPlan(t *testing.T) {
 
 // The rules for a cluster's second group stay within the key patterns of the users whose traffic was recorded.
 func TestRecordedRulesStayWithinReach(t *testing.T) {
+	resptest.Long(t)
 	var tenants, many []string
 	for i := range maxOfKind + 1 {
 		name := fmt.Sprintf("t:%c%c:", 'g'+i/20, 'g'+i%20)
@@ -241,6 +243,7 @@ func TestRecordedRulesStayWithinReach(t *testing.T) {
 
 // Whatever the requests, they soon all have one slot each, a user's rules stay within its reach, and few jobs scan.
 func TestPlanKeepsKeysTogether(t *testing.T) {
+	resptest.Long(t)
 	shapes := []string{"job:%d", "job:%d:log", "user:n%cx:cart", "%d", "list%d", "{%d}a", "x{tag:%d}", "app:a:%d", "app:b:%d", "1/job:%d", "\xff%d", "a b%d"}
 	for seed := range uint64(200) {
 		random, p, origin := rand.New(rand.NewPCG(seed, 0)), newPlanner(), Origin{}

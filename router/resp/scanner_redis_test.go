@@ -37,6 +37,7 @@ func firstReplyLine(t *testing.T, addr, in string) string {
 
 // TestScannerErrorsMatchRedis checks that invalid requests get exactly Redis's error messages.
 func TestScannerErrorsMatchRedis(t *testing.T) {
+	resptest.NeedsRedis(t) // Valkey 9 accepts text directly after a closing quote
 	open := resptest.StartRedis(t)
 	closed := resptest.StartRedis(t, "--requirepass", "x")
 	digits := strings.Repeat("1", 70_000)
@@ -71,6 +72,7 @@ func TestScannerErrorsMatchRedis(t *testing.T) {
 
 // TestInlineSplittingMatchesRedis checks that random inline requests are split into the same arguments as by Redis.
 func TestInlineSplittingMatchesRedis(t *testing.T) {
+	resptest.NeedsRedis(t) // Valkey 9 accepts text directly after a closing quote
 	server := resptest.StartRedis(t)
 	r := rand.New(rand.NewPCG(1, 2))
 	pieces := []string{`"`, `'`, `\`, `x`, `4`, `f`, `a`, `n`, ` `, "\t", `\"`, `\'`, `\x41`, "\v", "\r", `" `, `' `, "é"}

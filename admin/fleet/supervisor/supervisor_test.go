@@ -28,6 +28,7 @@ type fixture struct {
 }
 
 func newFixture(t *testing.T) *fixture {
+	resptest.Race(t)
 	t.Parallel()
 	resptest.Needs(t, 6, 2)
 	f := &fixture{t: t, state: topology.NewState(), leased: true}

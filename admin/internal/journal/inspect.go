@@ -186,8 +186,8 @@ func (f *files) check(thorough bool) (position.Tail, *damage) {
 // findGarbledCommand returns the command that the server has logged as unknown, if it occurs only once. Otherwise the server probably
 // lacks a module, or is too old.
 func (f *files) findGarbledCommand() *damage {
-	const unknown = "Unknown command '"
-	log := supervisor.LogTail(f.dir)
+	const unknown = "unknown command '"
+	log := strings.ReplaceAll(supervisor.LogTail(f.dir), "Unknown command '", unknown) // Redis capitalizes it, and Valkey 9 does not
 	if !strings.Contains(log, unknown) {
 		return nil
 	}

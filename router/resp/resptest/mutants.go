@@ -40,6 +40,7 @@ func zeroIf[T any](yes bool, value T) (zero T) {
 // Mutants builds the current package once with all mutants, and tests each of them.
 func Mutants(t *testing.T, mutants []Mutant) {
 	t.Helper()
+	Long(t)
 	dir, err := os.Getwd()
 	if err != nil {
 		t.Fatal(err)
@@ -79,7 +80,7 @@ func Mutants(t *testing.T, mutants []Mutant) {
 	if err := os.WriteFile(overlayFile, list, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.CommandContext(t.Context(), "go", "test", "-c", "-overlay", overlayFile, "-o", binary, ".").CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-ldflags=-s", "-overlay", overlayFile, "-o", binary, ".").CombinedOutput(); err != nil {
 		t.Fatalf("build the mutants: %v: %s", err, out)
 	}
 	sound := map[string]bool{}

@@ -32,6 +32,7 @@ func NewerPath() (string, error) {
 // get such a pair, start this server as a replica of the older one and then swap their roles.
 func StartNewer(tb testing.TB, args ...string) *Server {
 	tb.Helper()
+	Long(tb)
 	if v := ServerVersion(tb); v.AtLeast(7, 4) {
 		tb.Skipf("needs a redis-server older than 7.4 on the PATH, found %s", v)
 	}

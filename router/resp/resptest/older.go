@@ -13,6 +13,7 @@ import (
 // patched copy of the redis-server on the PATH, which must be version 7.0.15.
 func StartOlder(tb testing.TB, args ...string) *Server {
 	tb.Helper()
+	Reference(tb)
 	path := serverPath(tb)
 	program := ReadFile(tb, path)
 	older := filepath.Join(tb.TempDir(), "redis-server")

@@ -113,6 +113,7 @@ func leaky(c chan struct{}) { <-c }
 
 // A port from FreePort must be usable immediately, even while other tests fork.
 func TestFreePortWhileProcessesStart(t *testing.T) {
+	Long(t)
 	done := make(chan struct{})
 	var starters sync.WaitGroup
 	for range 4 {

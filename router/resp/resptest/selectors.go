@@ -12,7 +12,7 @@ func Long(tb testing.TB) {
 	}
 }
 
-// Deadlines is like Long, for a test whose nodes must meet their default deadlines. It runs after the tests that compile or compute.
+// Deadlines is like Long, for a test whose nodes must meet their default deadlines. No other package's tests run beside it.
 func Deadlines(tb testing.TB) {
 	tb.Helper()
 	tb.Attr("deadlines", "true")

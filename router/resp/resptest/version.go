@@ -52,6 +52,14 @@ func Needs(tb testing.TB, major, minor int) {
 	}
 }
 
+// NeedsRedis skips the test on Valkey. Use it where the two products differ and a node behaves like Redis.
+func NeedsRedis(tb testing.TB) {
+	tb.Helper()
+	if v := ServerVersion(tb); v.Product != "Redis" {
+		tb.Skipf("compares with Redis, but the redis-server on the PATH is %s", v)
+	}
+}
+
 // Reference skips the test unless the server is Redis 7.0, from which the command table was generated. Use it in tests that compare
 // exact errors or COMMAND replies.
 func Reference(tb testing.TB) {

@@ -14,6 +14,7 @@ import (
 
 // TestDiagnosis checks that the finding for a stuck cluster has enough detail to identify the cause.
 func TestDiagnosis(t *testing.T) {
+	resptest.Long(t)
 	resptest.Needs(t, 7, 0)
 	l, err := lab.New("scene")
 	if err != nil {

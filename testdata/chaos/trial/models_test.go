@@ -11,6 +11,7 @@ import (
 
 // TestModelsAgreeWithRedis compares every model with a real server, because an incorrect model would report false violations.
 func TestModelsAgreeWithRedis(t *testing.T) {
+	resptest.Long(t)
 	resptest.Needs(t, 7, 0)
 	c := resptest.StartRedis(t).Client(t)
 	for _, kind := range kinds() {

@@ -73,7 +73,8 @@ func generated(seed uint64) string {
 
 // TestConformance runs each script against model servers and real ones, and compares the replies.
 func TestConformance(t *testing.T) {
-	resptest.Needs(t, 7, 0)
+	resptest.Long(t)
+	resptest.Reference(t) // the model has the replication offsets of that version
 	for seed := range uint64(3) {
 		scripts[fmt.Sprint("seed ", seed)] = generated(seed)
 	}

@@ -6,6 +6,7 @@ import (
 	_ "embed"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"net/url"
 	"os"
@@ -45,6 +46,10 @@ func screenshotDir(tb testing.TB) string {
 var browser context.Context
 
 func TestMain(m *testing.M) {
+	if flag.Parse(); testing.Short() { // every test skips itself
+		m.Run()
+		return
+	}
 	if err := withBrowser(func() { m.Run() }); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)

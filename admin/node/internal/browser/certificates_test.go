@@ -17,6 +17,7 @@ import (
 // TestPageCertificates checks that the dashboard, the warnings and the alerts' metric show the certificates that are presented. The
 // external server keeps one that differs from its files, and from the node's.
 func TestPageCertificates(t *testing.T) {
+	resptest.Long(t)
 	resptest.Reference(t)
 	t.Parallel()
 	ca, now := securetest.NewAuthority(t), time.Now().Truncate(time.Second)

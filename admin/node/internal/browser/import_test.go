@@ -13,6 +13,7 @@ import (
 
 // TestPageImports previews and then imports the exported topology of a stopped cluster.
 func TestPageImports(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	old := nodetest.NewCluster(t, 1, []string{one.Addr}, []string{two.Addr})

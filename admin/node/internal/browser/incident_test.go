@@ -11,6 +11,7 @@ import (
 )
 
 func TestPageExplainsAnIncident(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	master := resptest.StartRedis(t, "--save", "3600 1")
 	c := nodetest.NewCluster(t, 1, []string{master.Addr})

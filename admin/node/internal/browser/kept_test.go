@@ -5,10 +5,12 @@ import (
 	"testing"
 
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
 )
 
 // TestPageKeptCopies forces the promotion of a replica that missed a write.
 func TestPageKeptCopies(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	g := nodetest.NewGuarded(t, nodetest.WithAOF, 2)
 	master, replica := g.Groups[0][0], g.Groups[0][1]

@@ -9,9 +9,11 @@ import (
 
 	"codis/admin"
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
 )
 
 func TestPageManagesMachines(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 3, 3)
 	first := s.Nodes["n1"]

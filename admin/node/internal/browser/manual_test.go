@@ -6,11 +6,13 @@ import (
 
 	"codis/admin/docs"
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
 )
 
 // TestManualInTheBrowser follows the dashboard's link to the manual, and checks the accessibility of every page in varying sizes
 // and color schemes.
 func TestManualInTheBrowser(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := nodetest.NewCluster(t, 1)
 	p := openPage(t, c.HTTP(0))

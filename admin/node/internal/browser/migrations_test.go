@@ -31,6 +31,7 @@ func openTwoGroups(t *testing.T) (p *page, c *nodetest.Cluster, one, two *respte
 
 // TestPageMigratesSlots migrates a range with a pause and a resume, rebalances, and migrates a given number of slots.
 func TestPageMigratesSlots(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	p, c, one, two := openTwoGroups(t)
 
@@ -67,6 +68,7 @@ func TestPageMigratesSlots(t *testing.T) {
 // TestPageForcesMigration creates a job despite a failed check. The job must finish without intervention even though its target
 // loses the copied keys.
 func TestPageForcesMigration(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	p, c, _, two := openTwoGroups(t)
 	two.Kill()
@@ -94,6 +96,7 @@ func TestPageForcesMigration(t *testing.T) {
 
 // TestPageChangesConfiguration changes groups, servers and settings, and checks that a rejection is shown with its reason.
 func TestPageChangesConfiguration(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	one, two, three := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 2)

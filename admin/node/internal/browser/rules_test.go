@@ -11,6 +11,7 @@ import (
 )
 
 func TestPageManagesRules(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := nodetest.NewCluster(t, 1, []string{resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
 	nodetest.FillKeys(t, c.Addr(0), 300)
@@ -40,6 +41,7 @@ func TestPageManagesRules(t *testing.T) {
 }
 
 func TestPageSuggestsRules(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := nodetest.NewCluster(t, 1, []string{resptest.StartRedis(t).Addr})
 	nodetest.Do(t, c.Addr(0), "CODIS.GROUP", "ADD", "2", resptest.StartRedis(t).Addr)

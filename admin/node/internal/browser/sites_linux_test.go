@@ -4,11 +4,13 @@ import (
 	"testing"
 
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
 	"codis/testdata/lab/link"
 )
 
 // TestPageSites adds a standby, promotes it, skips it in a job, and finally forces a promotion from a node without a leader.
 func TestPageSites(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s, wan := nodetest.NewSite(t), link.New()
 	t.Cleanup(wan.Close)
@@ -71,6 +73,7 @@ func TestPageSites(t *testing.T) {
 }
 
 func TestForcedPromotionAfterQuorumRecovery(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 1)
 	west := s.Add(1, "--site", "west")

@@ -12,6 +12,7 @@ import (
 )
 
 func TestPageUsersAndKeys(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	cfg := nodetest.NewConfig(t)
 	cfg.ID, cfg.Password = "n1", "sesame"
@@ -85,6 +86,7 @@ func TestPageUsersAndKeys(t *testing.T) {
 }
 
 func TestPageListsClientsOfAllNodes(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := nodetest.NewCluster(t, 2)
 	nodetest.Connect(t, resp.ClientOptions{Addr: c.Addr(0), Name: "app-local"})

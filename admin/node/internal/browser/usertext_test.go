@@ -112,6 +112,7 @@ func (o outputs) config(server *resptest.Server) {
 }
 
 func TestUserTextStaysText(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	server := resptest.StartRedis(t, resptest.WithFile)

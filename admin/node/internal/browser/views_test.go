@@ -24,6 +24,7 @@ const narrowestGap = `Math.min(...[...document.querySelectorAll("td:not(:empty)"
 }))`
 
 func TestPageLayoutOnLaptop(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	master := resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 1, []string{master.Addr, resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})
@@ -53,6 +54,7 @@ func TestPageLayoutOnLaptop(t *testing.T) {
 // TestPageLogin checks that a password-protected dashboard shows nothing before login, and that an empty cluster suggests the next
 // step.
 func TestPageLogin(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	cfg := nodetest.NewConfig(t)
 	cfg.ID, cfg.Password = "n1", "sesame"
@@ -114,6 +116,7 @@ func BenchmarkFirstPaint(b *testing.B) {
 
 // TestPageSlots navigates the slot map with the mouse and the keyboard.
 func TestPageSlots(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 1, []string{one.Addr}, []string{two.Addr})
@@ -157,6 +160,7 @@ func TestPageSlots(t *testing.T) {
 // TestPageEscapesNames checks that user-supplied names are displayed literally and never executed, and that a cluster added to the
 // switcher shows its health.
 func TestPageEscapesNames(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 1, []string{one.Addr, two.Addr})
@@ -200,6 +204,7 @@ func TestPageEscapesNames(t *testing.T) {
 
 // TestPageLosesItsNode checks that the dashboard reports a lost connection, marks its data as stale, and reconnects automatically.
 func TestPageLosesItsNode(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := nodetest.NewCluster(t, 3)
 	p := openPage(t, c.HTTP(1))
@@ -222,6 +227,7 @@ func TestPageLosesItsNode(t *testing.T) {
 // TestPageWithoutEvents checks that the dashboard falls back to polling, and shows a notice, when the node has no free event
 // stream.
 func TestPageWithoutEvents(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := nodetest.NewCluster(t, 1)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -245,6 +251,7 @@ func TestPageWithoutEvents(t *testing.T) {
 
 // TestPageServers checks that the dashboard tracks server failures, restarts, a failover and a switchover.
 func TestPageServers(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	master, replica, other := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 1, []string{master.Addr, replica.Addr}, []string{other.Addr})
@@ -292,6 +299,7 @@ func TestPageServers(t *testing.T) {
 
 // TestPageAccessibility checks every view in all sizes and color schemes, and saves screenshots.
 func TestPageAccessibility(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	master, replica, second, dead := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 3, []string{master.Addr, replica.Addr}, []string{second.Addr}, []string{dead.Addr})

@@ -16,9 +16,6 @@ import (
 // run runs one seed of a scenario. It requires no findings, and a nonzero value for each of the given counters.
 func run(t *testing.T, s driver.Scenario, seed uint64, counters ...string) {
 	resptest.Needs(t, 7, 0)
-	if testing.Short() {
-		t.Skip("takes up to a minute")
-	}
 	if s.Name != "outage" && runtime.GOOS != "linux" {
 		t.Skip("needs /proc and several loopback addresses")
 	}
@@ -37,6 +34,7 @@ func run(t *testing.T, s driver.Scenario, seed uint64, counters ...string) {
 
 // TestChaos runs two short seeds of the trial scenario. They run together, but not alongside other tests.
 func TestChaos(t *testing.T) {
+	resptest.Deadlines(t)
 	o := trial.DefaultOptions()
 	o.Keys, o.RuleEvery = 10_000, 8*time.Second // migrations wait for rule changes, so leave time for both
 	counters := []string{"moves", "faults", "switchovers", "failovers", "rule add"}
@@ -47,14 +45,21 @@ func TestChaos(t *testing.T) {
 }
 
 // TestOutage runs a power loss after which several masters have older data than their replicas.
-func TestOutage(t *testing.T) { run(t, outage.External(), 4) }
+func TestOutage(t *testing.T) {
+	resptest.Deadlines(t)
+	run(t, outage.External(), 4)
+}
 
 // TestManagedChaos runs three faults: the operator promotes a stale replica while the master is down, a machine returns with a new
 // address, and a node is killed. The forced promotion must discard writes into a kept copy. Each fault interrupts rotations.
-func TestManagedChaos(t *testing.T) { run(t, outage.Managed(), 11, "forced", "kept", "rotations") }
+func TestManagedChaos(t *testing.T) {
+	resptest.Deadlines(t)
+	run(t, outage.Managed(), 11, "forced", "kept", "rotations")
+}
 
 // TestSitesChaos stalls the link during a rule change. During the next one, the primary site is cut off and keeps serving, the standby
 // takes over, and the old site returns. Clients must see no errors, so it does not run alongside other tests.
 func TestSitesChaos(t *testing.T) {
+	resptest.Deadlines(t)
 	t.Run("cut off", func(t *testing.T) { run(t, outage.Sites(), 7, "rule", "full syncs", "takeover ms") })
 }

@@ -15,6 +15,7 @@ import (
 // TestHealthWhileWritesAreRefused checks that a reachable master that rejects all writes makes every node report critical health,
 // including nodes that receive no writes.
 func TestHealthWhileWritesAreRefused(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	master := resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 3, []string{master.Addr})

@@ -12,6 +12,7 @@ import (
 
 // TestIncidentsLeaveATrace fills one group, makes another evict its keys, and then restarts the leader, which costs the quorum.
 func TestIncidentsLeaveATrace(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	full, cache := resptest.StartRedis(t), resptest.StartRedis(t, "--maxmemory-policy", "allkeys-lru")
 	c := nodetest.NewCluster(t, 2, []string{full.Addr}, []string{cache.Addr})

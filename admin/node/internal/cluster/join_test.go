@@ -10,6 +10,7 @@ import (
 	"codis/admin/demo"
 	"codis/admin/node/internal/nodetest"
 	"codis/raftstore"
+	"codis/router/resp/resptest"
 	"codis/router/secure/securetest"
 )
 
@@ -78,6 +79,7 @@ func TestUnprotectedMemberAlerts(t *testing.T) {
 // TestWipedFirstNode checks that a wiped first node creates an empty cluster, which the other members ignore, and that it rejoins
 // them when started with --bootstrap-expect.
 func TestWipedFirstNode(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	nodes := nodetest.StartProcesses(t)
 	first, addrs := nodes[0], nodetest.AddrsOfProcesses(nodes)

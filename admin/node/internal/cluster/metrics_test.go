@@ -15,6 +15,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
 )
 
 const (
@@ -119,6 +120,7 @@ func grafanaExpressions(t *testing.T) (exprs []string) {
 }
 
 func TestGrafanaExpressionsParse(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	var rules strings.Builder
 	rules.WriteString("groups:\n  - name: board\n    rules:\n")
@@ -137,6 +139,7 @@ var seriesOfTest = regexp.MustCompile(`- \{series: '([^']+)', values: '([^']+)'\
 
 // TestOnlyClusterDownFiresWithoutNodes checks that exactly one alert fires when all series have ended, whatever was wrong before.
 func TestOnlyClusterDownFiresWithoutNodes(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	tests, err := os.ReadFile(strings.TrimSuffix(alertsFile, ".yaml") + "_test.yaml")
 	nodetest.Must(t, err)
@@ -166,6 +169,7 @@ func TestOnlyClusterDownFiresWithoutNodes(t *testing.T) {
 // TestAlertRules validates the rules and runs their unit tests. Every rule must have a test, a severity, a summary, a description
 // and a runbook.
 func TestAlertRules(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	promtool(t, "check", "rules", alertsFile)
 	promtool(t, "test", "rules", strings.TrimSuffix(alertsFile, ".yaml")+"_test.yaml")

@@ -238,6 +238,7 @@ func TestNothingIsLeftAfterClose(t *testing.T) {
 
 // TestClientSeesItsOwnChanges checks that the command after an admin operation sees its effect, even on a follower.
 func TestClientSeesItsOwnChanges(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := nodetest.NewCluster(t, 2)
 	for i := range c.Nodes {

@@ -18,6 +18,7 @@ import (
 )
 
 func TestRestartedNodeDoesNotUseOutdatedUsers(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := nodetest.NewCluster(t, 3, []string{resptest.StartRedis(t).Addr})
 	c.Protect()

@@ -85,6 +85,7 @@ func TestNodesShowsLiveStatus(t *testing.T) {
 
 // TestCompletionInShells completes command lines in each installed shell.
 func TestCompletionInShells(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	path := nodetest.Binary(t)
 	for shell, script := range map[string]string{

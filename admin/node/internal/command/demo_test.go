@@ -80,6 +80,7 @@ func freeBase(tb testing.TB) int {
 
 // TestDemoWithTwoSites runs every command that the demo suggests.
 func TestDemoWithTwoSites(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 6, 2)
 	nodetest.WantExit(t, 2, "--sites 3: must be 1 or 2", "demo", "--sites", "3")
@@ -107,6 +108,7 @@ func TestDemoWithTwoSites(t *testing.T) {
 
 // TestDemo also follows the tutorial, which saves starting another cluster.
 func TestDemo(t *testing.T) {
+	resptest.Long(t)
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
 		resptest.Unavailable(t, "no /proc to find the children in")
 	}

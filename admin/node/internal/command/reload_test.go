@@ -17,6 +17,7 @@ import (
 
 // TestFailedReloadIsReported breaks each kind of file on a follower, and checks the command, the leader's health and the metric.
 func TestFailedReloadIsReported(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "reload") // t.TempDir may be too long for a socket
 	nodetest.Must(t, err)

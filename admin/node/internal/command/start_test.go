@@ -15,6 +15,7 @@ import (
 	"codis/admin/demo"
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 )
 
 func TestVersionAndHelp(t *testing.T) {
@@ -49,6 +50,7 @@ func TestVersionAndHelp(t *testing.T) {
 
 // TestVersionFromBuildInfo checks that a binary built without the Makefile reports a version.
 func TestVersionFromBuildInfo(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "codis")
 	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", path, "codis").CombinedOutput(); err != nil {
@@ -134,6 +136,7 @@ func TestConfigFileAndEnvironment(t *testing.T) {
 }
 
 func TestKillNodes(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	nodes := nodetest.StartProcesses(t)
 	nodetest.Do(t, nodes[0].Addr, "SET", "greeting", "hello")
@@ -168,6 +171,7 @@ func TestKillNodes(t *testing.T) {
 }
 
 func TestWipedAndRemovedNodes(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	nodes := nodetest.StartProcesses(t)
 	nodetest.Do(t, nodes[0].Addr, "SET", "greeting", "hello")

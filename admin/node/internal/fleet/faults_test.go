@@ -18,6 +18,7 @@ import (
 // TestManagedLastCopy checks that a single node's only server survives everything except the loss of its files, and is then
 // recreated only on an operator's command.
 func TestManagedLastCopy(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 1)
 	n := s.Nodes["n1"]
@@ -76,6 +77,7 @@ func TestManagedLastCopy(t *testing.T) {
 // TestManagedConversionAndReturn converts an external group across a leader change, drains a node, and lets a replaced
 // machine return.
 func TestManagedConversionAndReturn(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	external := resptest.StartRedis(t, "--requirepass", "own")
 	s := nodetest.NewSite(t, 1, 1, 1)

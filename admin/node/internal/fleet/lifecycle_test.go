@@ -20,6 +20,7 @@ import (
 
 // TestManagedLifecycle scales, upgrades, repairs and power-cycles a cluster under a verified write load, with one command per task.
 func TestManagedLifecycle(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Reference(t)
 	newer, err := resptest.NewerPath()

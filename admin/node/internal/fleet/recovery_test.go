@@ -14,6 +14,7 @@ import (
 	"codis/admin"
 	"codis/admin/fleet/supervisor"
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
 	"codis/testdata/lab"
 )
 
@@ -47,6 +48,7 @@ func followRecoveryPage(s *nodetest.Site) {
 
 // TestManagedQuorumRecovery loses the Raft logs of two nodes, first while the servers keep running and then in a power cut.
 func TestManagedQuorumRecovery(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 2, 2, 2)
 	s.Run("scale --groups 3 --replicas 1")
@@ -99,6 +101,7 @@ func TestManagedRecoveryWithLostMachines(t *testing.T) {
 
 // TestWipedMachineIsNotAwaited restarts a machine with an empty disk, and therefore with a new generated node ID.
 func TestWipedMachineIsNotAwaited(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 1, 0, 1)
 	s.Run("scale --groups 1 --replicas 1")
@@ -115,6 +118,7 @@ func TestWipedMachineIsNotAwaited(t *testing.T) {
 
 // TestManagedServersFollowTheirNode changes the addresses of machines whose servers use the same port and have no replicas.
 func TestManagedServersFollowTheirNode(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 0, 1, 1)
 	n2, n3 := s.Nodes["n2"], s.Nodes["n3"]
@@ -168,6 +172,7 @@ func TestManagedServersFollowTheirNode(t *testing.T) {
 // TestManagedDirectoryIsAdopted checks that a reset of a damaged node keeps its servers, that a copy of a running server's
 // directory is ignored, and that a moved directory is adopted.
 func TestManagedDirectoryIsAdopted(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 1, 1, 1)
 	s.Run("scale --groups 1 --replicas 1")
@@ -209,6 +214,7 @@ func TestManagedDirectoryIsAdopted(t *testing.T) {
 // TestCloneTakesNoServer starts an outdated copy of a node's directory at another address, while the original node is down and its
 // server runs.
 func TestCloneTakesNoServer(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 0, 0, 1)
 	addr, original := s.Nodes["n1"].Addr, s.Nodes["n3"]

@@ -16,6 +16,7 @@ import (
 // TestRemovedNodeStartsNoServers runs a node that was removed while it was down, so that its topology still lists its server. No
 // node would ever stop a server that it starts.
 func TestRemovedNodeStartsNoServers(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 6, 2)
 	c, second, cfg := nodetest.NewCluster(t, 1), nodetest.NewConfig(t), nodetest.NewConfig(t)

@@ -10,6 +10,7 @@ import (
 )
 
 func TestWaitNamesFrozenNode(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 0, 1, 0)
 	s.Run("config set lease 3s")

@@ -140,6 +140,7 @@ func (s *story) verify(start, end time.Time) {
 // TestRewindMatchesReplay records a workload through changes of all kinds, and compares rewinds with a plain server that has run the
 // same commands.
 func TestRewindMatchesReplay(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := newStory(newCluster(t, 2, 1))
 	start, end := s.tell([]string{"kill"}, []string{"flush", "flush"}, []string{"rewrite", "rewrite"},
@@ -182,6 +183,7 @@ func TestRewindMatchesReplay(t *testing.T) {
 
 // TestRewindWithTLSUsersAndSites also promotes the standby site, and finally rewinds without the first site's files.
 func TestRewindWithTLSUsersAndSites(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	files, tlsAddr := securetest.NewAuthority(t).Issue(t, nil), nodetest.FreeAddr(t)

@@ -16,6 +16,7 @@ import (
 
 // TestRewindsInAPanic uses one cluster in use with small disks. Its background load checks at the end that the flush was undone.
 func TestRewindsInAPanic(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	u := nodetest.StartInUse(t, inuse.Options{Disk: 256 << 20, MaxMemory: 24 << 20, Fill: 25})
 	c := &cluster{u.Site, u.Addr}
@@ -106,6 +107,7 @@ func TestRewindsInAPanic(t *testing.T) {
 
 // TestRewindOntoOlderServers loads the source into a server whose DUMP payloads the cluster rejects, as in the middle of an upgrade.
 func TestRewindOntoOlderServers(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.StartNewer(t).Kill() // skips the test if the servers are not older
 	newer, _ := resptest.NewerPath()
@@ -129,6 +131,7 @@ func TestRewindOntoOlderServers(t *testing.T) {
 }
 
 func TestBackupOfATimeKnowsItsExpiredKeys(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c, dir := newCluster(t, 1, 0), filepath.Join(t.TempDir(), "backup")
 	c.do("SET", "plain", "v")
@@ -146,6 +149,8 @@ func TestBackupOfATimeKnowsItsExpiredKeys(t *testing.T) {
 
 // TestFieldTTLsSurviveAReplay replays commands on hash fields after their first TTL has passed, in a rewind and in a restart.
 func TestFieldTTLsSurviveAReplay(t *testing.T) {
+	resptest.EveryServer(t)
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 8, 4)
 	c := newCluster(t, 1, 0)
@@ -185,6 +190,7 @@ func TestFieldTTLsSurviveAReplay(t *testing.T) {
 }
 
 func TestLostHistoryIsReported(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newCluster(t, 2, 0)
 	servers := c.servers()

@@ -166,6 +166,7 @@ func (c *cluster) disturb(servers []server, random *rand.Rand) (done []string) {
 // TestPowerCuts cuts the power at random moments, and damages one server's files. The cluster must return without an operator, and
 // serve every acknowledged write that an undamaged server had.
 func TestPowerCuts(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newCluster(t, 2, 1)
 	c.Run("server config set auto-aof-rewrite-min-size 2mb")
@@ -209,6 +210,7 @@ func TestPowerCuts(t *testing.T) {
 
 // TestJournalOutlivesWrongDecisions runs nodes that always pick the older copy, and believe that it has every write.
 func TestJournalOutlivesWrongDecisions(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newClusterOf(t, nodetest.MutantBinary(t, "inverted", []resptest.Mutant{
 		{File: "migrate/failover/newest.go", Old: "position.Compare(a.at, b.at)", New: "position.Compare(b.at, a.at)"},

@@ -134,6 +134,8 @@ func (c *cluster) garble(master, replica server, old, replacement string) {
 
 // TestRestartNeedsNoOperator runs the restarts one after another, each with the files that the previous one has left.
 func TestRestartNeedsNoOperator(t *testing.T) {
+	resptest.EveryServer(t)
+	resptest.Long(t)
 	t.Parallel()
 	c := newCluster(t, 1, 1)
 	servers := c.servers()
@@ -163,6 +165,7 @@ func TestRestartNeedsNoOperator(t *testing.T) {
 
 // TestKilledMasterIsKeptOnlyWithOtherWrites fails over with writes after the last heartbeat.
 func TestKilledMasterIsKeptOnlyWithOtherWrites(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newCluster(t, 1, 1)
 	c.Run("config set kept-copy-max-bytes 1")
@@ -188,6 +191,7 @@ func TestKilledMasterIsKeptOnlyWithOtherWrites(t *testing.T) {
 
 // TestOnlyCopyIsNotServedEmpty damages the base file of a server without a replica, and restarts it twice.
 func TestOnlyCopyIsNotServedEmpty(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newCluster(t, 1, 0)
 	nodetest.FillKeys(t, c.addr, 10)
@@ -211,6 +215,7 @@ func TestOnlyCopyIsNotServedEmpty(t *testing.T) {
 
 // TestLostWritesLeaveAGap damages the only copy of a group in ways that leave a loadable start of its AOF.
 func TestLostWritesLeaveAGap(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newCluster(t, 1, 0)
 	for _, name := range []string{"emptied", "zeroed in the middle"} {

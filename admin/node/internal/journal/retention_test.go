@@ -28,6 +28,7 @@ func (c *cluster) onDisk(text string) (paths []string) {
 }
 
 func TestDeletedDataStaysUntilPurged(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newCluster(t, 2, 0)
 	key := resptest.Keys(1, "k", func(slot int) bool { return slot > 1000 })[0]
@@ -69,6 +70,7 @@ func TestDeletedDataStaysUntilPurged(t *testing.T) {
 
 // TestGapsAndShortWindowsAreReported stops the node of a server without a replica, and later limits the journal's size.
 func TestGapsAndShortWindowsAreReported(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newCluster(t, 1, 0)
 	master := c.servers()[0]

@@ -114,6 +114,7 @@ func TestRewindModes(t *testing.T) {
 
 // TestRewindOfBigKeys restores values that are sent in pieces, and checks the memory first.
 func TestRewindOfBigKeys(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newCluster(t, 2, 0)
 	c.fill("RPUSH", "list", 110_000, "i")
@@ -145,6 +146,7 @@ func TestRewindOfBigKeys(t *testing.T) {
 
 // TestRewindCanBeRerun kills one rewind while it reads and another while it writes.
 func TestRewindCanBeRerun(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	const keys = 100_000
 	c := newCluster(t, 1, 0)
@@ -165,6 +167,7 @@ func TestRewindCanBeRerun(t *testing.T) {
 }
 
 func TestFrequentFlushesDoNotFloodTheHistory(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newCluster(t, 1, 0)
 	c.do("CODIS.USER", "SET", "app", "on", ">secret", "~*", "+@all")
@@ -212,6 +215,7 @@ func TestRewindFromBackupWithExternalServers(t *testing.T) {
 
 // TestRewindRefillsAnAlmostFullCache checks that the memory estimate is close, and that no key is evicted if it does not fit.
 func TestRewindRefillsAnAlmostFullCache(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	const keys = 50_000
 	c := newCluster(t, 1, 0)

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
 )
 
 // get requests a path from a pod's HTTP port.
@@ -37,6 +38,7 @@ func (k *kubelet) awaitGuard(status int, text string) {
 
 // TestPodWithOnlyGoodCopyIsProtected checks that both an eviction and a rolling update wait for a replica on another pod.
 func TestPodWithOnlyGoodCopyIsProtected(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	k := newKubelet(t)
 	if selected := k.budget.Spec.Selector.MatchExpressions[0].Values; !slices.Equal(selected, slices.Sorted(slices.Values(k.labels))) {

@@ -28,6 +28,7 @@ import (
 
 // TestKubernetesManifest runs the manifest's commands with its environment. Each pod is a directory and a loopback address.
 func TestKubernetesManifest(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	var other sync.WaitGroup
 	defer other.Wait()

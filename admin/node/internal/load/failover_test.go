@@ -16,6 +16,7 @@ import (
 
 // TestMasterChanges has deadlines, so it does not run in parallel with other tests. Its subtests mostly wait, and run concurrently.
 func TestMasterChanges(t *testing.T) {
+	resptest.Deadlines(t)
 	for name, change := range map[string]func(*testing.T){
 		"switchovers under load":  switchoversUnderLoad,
 		"master killed":           func(t *testing.T) { failoverUnderLoad(t, false) },

@@ -164,9 +164,7 @@ func copying(j nodetest.JobStatus) bool {
 //
 // It does not run in parallel, because a one-second lease would expire on a busy machine.
 func TestLeaderKilledAtEachMigrationStep(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes half a minute")
-	}
+	resptest.Deadlines(t)
 	k := &leaderKiller{T: t, nodes: nodetest.StartProcesses(t)}
 	addrs := nodetest.AddrsOfProcesses(k.nodes)
 	k.eachKey(addrs[0], func(c *resp.Client, db, i int) error {

@@ -21,6 +21,7 @@ func startSharedCounters(t *testing.T, c *nodetest.Cluster, clients, keys, strid
 // TestSlotsMigrateUnderLoad migrates slots in both directions while clients increment counters through every node. No client may
 // see an error, every acknowledged increment must survive, and the emptied group must have no keys.
 func TestSlotsMigrateUnderLoad(t *testing.T) {
+	resptest.Deadlines(t)
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 3, []string{one.Addr}, []string{two.Addr})
 	for i := range 200 { // the load creates the other keys
@@ -45,6 +46,7 @@ func TestSlotsMigrateUnderLoad(t *testing.T) {
 // orphan either moves before a client creates a key with its name, or stays behind. No acknowledged increment may be lost in either
 // case.
 func TestRescueUnderLoad(t *testing.T) {
+	resptest.Deadlines(t)
 	const keys, orphan = 30_000, 1_000_000
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	for i, server := range []*resptest.Server{one, two} {

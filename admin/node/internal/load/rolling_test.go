@@ -7,13 +7,12 @@ import (
 	"time"
 
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
 )
 
 // TestRollingRestart restarts every node under load, including the leader. Clients must see closed connections but no errors.
 func TestRollingRestart(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes some seconds")
-	}
+	resptest.Deadlines(t)
 	nodes := nodetest.StartProcesses(t)
 	addrs := nodetest.AddrsOfProcesses(nodes)
 	nodetest.RelaxTimeouts(t, addrs[0])
@@ -27,9 +26,7 @@ func TestRollingRestart(t *testing.T) {
 // TestRollingRestartDuringMigration restarts every node while a job runs. Each new leader must continue the job, and clients must
 // see no errors.
 func TestRollingRestartDuringMigration(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes some seconds")
-	}
+	resptest.Deadlines(t)
 	nodes := nodetest.StartProcesses(t)
 	addrs := nodetest.AddrsOfProcesses(nodes)
 	for i := range 2000 { // keys for the job to copy

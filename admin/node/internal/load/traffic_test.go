@@ -22,6 +22,7 @@ import (
 // TestRepliesReachTheirOwnClients restarts backends and nodes under load. Every value contains its key, so a client that receives
 // another client's reply detects it.
 func TestRepliesReachTheirOwnClients(t *testing.T) {
+	resptest.Deadlines(t)
 	t.Parallel()
 	servers := []*resptest.Server{resptest.StartRedis(t), resptest.StartRedis(t)}
 	c := nodetest.NewCluster(t, 3, []string{servers[0].Addr}, []string{servers[1].Addr})
@@ -141,6 +142,7 @@ func pause(ctx context.Context) error {
 }
 
 func TestLargeValue(t *testing.T) {
+	resptest.Deadlines(t)
 	server := resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 1, []string{server.Addr})
 	value := bytes.Repeat([]byte("0123456789abcdef"), 64<<20/16)
@@ -157,6 +159,7 @@ func TestLargeValue(t *testing.T) {
 }
 
 func TestHugePipeline(t *testing.T) {
+	resptest.Deadlines(t)
 	one, two := resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 1, []string{one.Addr}, []string{two.Addr})
 	const n = 100_000
@@ -188,6 +191,7 @@ func TestHugePipeline(t *testing.T) {
 }
 
 func TestTenThousandConnections(t *testing.T) {
+	resptest.Deadlines(t)
 	const connections = 10_000
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil || limit.Max < connections+1000 {

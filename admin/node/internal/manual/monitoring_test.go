@@ -13,10 +13,12 @@ import (
 	"time"
 
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
 )
 
 // TestRemoteWrite runs Prometheus with the manual's remote-write configuration, and checks that it pushes a node's metrics.
 func TestRemoteWrite(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	program, err := exec.LookPath("prometheus")
 	if err != nil {

@@ -47,9 +47,11 @@ func build(name, commands string) (string, error) {
 	return path, nil
 }
 
-// current builds the working tree's binary once per process. This is cheap, because go build skips an up-to-date binary.
+// current builds the working tree's binary once per process. Under testdata/runner, only the first process of a run does.
 var current = sync.OnceValues(func() (string, error) {
-	return build("current", `go build -ldflags "-X main.version=`+Version+`" -o "$OUT" .`)
+	return build("current", `test "$(cat "$OUT.run" 2>/dev/null)" != "${CODIS_TEST_RUN:-none}" || exit 0
+		go build -ldflags "-X main.version=`+Version+`" -o "$OUT" .
+		echo "$CODIS_TEST_RUN" >"$OUT.run"`)
 })
 
 // Binary returns the path of the codis binary built from the working tree.
@@ -82,9 +84,7 @@ func MutantBinary(tb testing.TB, name string, mutants []resptest.Mutant) string 
 // ReleasedBinary returns the path of a codis binary that is built from a commit and reports the given version.
 func ReleasedBinary(tb testing.TB, commit, version string) string {
 	tb.Helper()
-	if testing.Short() {
-		tb.Skip("builds an earlier version")
-	}
+	resptest.Long(tb)
 	if out, err := exec.Command("git", "cat-file", "-e", commit).CombinedOutput(); err != nil {
 		resptest.Unavailable(tb, "commit %s is not in this clone; run git fetch --unshallow: %v: %s", commit, err, out)
 	}

@@ -28,7 +28,7 @@ const Timeout = resptest.Patience
 func RelaxTimeouts(tb testing.TB, addr string) {
 	tb.Helper()
 	for _, setting := range []string{"hold-deadline", "lease"} {
-		Do(tb, addr, "CODIS.CONFIG", "SET", setting, "15s")
+		Retry(tb, addr, "CODIS.CONFIG", "SET", setting, "15s")
 	}
 }
 
@@ -116,16 +116,17 @@ func Flat(r resp.Reply) string {
 // WaitFor polls until check returns nil, and fails the test with the last error after a timeout.
 func WaitFor(tb testing.TB, what string, check func() error) {
 	tb.Helper()
-	end := time.Now().Add(Timeout)
+	start := time.Now()
 	for {
 		err := check()
 		if err == nil {
 			return
 		}
-		if time.Now().After(end) {
+		if time.Since(start) > Timeout {
 			tb.Fatalf("timed out waiting for %s: %v", what, err)
 		}
-		time.Sleep(20 * time.Millisecond) // the conditions live in other processes, which cannot notify the test
+		// The conditions live in other processes, which cannot notify the test. A long wait polls less often, to leave them the CPU.
+		time.Sleep(20*time.Millisecond + min(time.Since(start)/20, 100*time.Millisecond))
 	}
 }
 

@@ -110,6 +110,7 @@ func (a *auto) await(what string, ok func(*topology.State) bool) {
 }
 
 func TestAutomaticRulesStartNarrow(t *testing.T) {
+	resptest.Long(t)
 	a := newAuto(t, 2, 3)
 	a.fill("user:", 300, "v")
 	a.want("CLIENT SETNAME shell; RENAME user:1 user:20; GET user:20", "v")
@@ -211,6 +212,7 @@ func TestQuarantinedWritesAreReported(t *testing.T) {
 }
 
 func TestWatchSurvivesItsRule(t *testing.T) {
+	resptest.Long(t)
 	a := newAuto(t, 1, 3)
 	for i := range 6 { // each rule moves some of these keys
 		a.want(fmt.Sprintf("SELECT %d; HSET w%d f v; EXPIRE w%[2]d 100; WATCH w%[2]d; WATCH also%[2]d; MULTI; INCRBY n%[2]d 42; EXEC", i, i), "42")
@@ -230,6 +232,7 @@ func TestWatchSurvivesItsRule(t *testing.T) {
 }
 
 func TestSlowAutomaticJob(t *testing.T) {
+	resptest.Long(t)
 	a := newAuto(t, 2, 2)
 	a.fill("q:", 200, "v")
 	a.want("EVAL return(#redis.call('keys','early:*')) 1 early:1", "0")
@@ -265,6 +268,7 @@ func TestSlowAutomaticJob(t *testing.T) {
 }
 
 func TestAutomaticRuleInterruptsMigration(t *testing.T) {
+	resptest.Long(t)
 	a := newAuto(t, 2, 3)
 	a.fill("k:", 1000, "v")
 	a.fill("q:", 1000, "v")
@@ -284,6 +288,7 @@ func TestAutomaticRuleInterruptsMigration(t *testing.T) {
 }
 
 func TestAutomaticRuleOutlastsFailover(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	pair := nodetest.Replicated(t, 1)
 	a := &auto{t: t, Cluster: nodetest.NewCluster(t, 3, []string{resptest.StartRedis(t).Addr}, nodetest.AddrsOf(pair))}
@@ -334,6 +339,7 @@ func TestKeysWithoutAPrefixBlockNoOthers(t *testing.T) {
 }
 
 func TestOperatorOverridesAutomaticRules(t *testing.T) {
+	resptest.Long(t)
 	a := newAuto(t, 1, 2)
 	a.fill("q:", 100, "v")
 	a.want(stray+"q:1 q:2; "+stray+"r:a:1 r:a:2", "1")
@@ -385,6 +391,7 @@ func TestGrowthAppliesRecordedRules(t *testing.T) {
 }
 
 func TestWideAutomaticRuleIsReported(t *testing.T) {
+	resptest.Long(t)
 	a := newAuto(t, 1, 2)
 	a.want(stray+"q:1 q:2", "1")
 	a.fill("q:", 12_000, "v")

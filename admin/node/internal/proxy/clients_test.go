@@ -67,6 +67,7 @@ func TestClientLibraries(t *testing.T) {
 
 // TestLibraryDuringMigrations runs the go-redis program of `make clients` while all slots migrate back and forth.
 func TestLibraryDuringMigrations(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	program := filepath.Join(t.TempDir(), "client")
 	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", program, nodetest.Root+"testdata/clients/go-redis").CombinedOutput(); err != nil {

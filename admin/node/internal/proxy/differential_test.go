@@ -21,6 +21,7 @@ import (
 // FuzzLikeRedis runs a generated multi-client scenario against a node and a plain server, and compares every reply, the keyspace
 // events and the final data. The seed also determines the cluster's settings.
 func FuzzLikeRedis(f *testing.F) {
+	resptest.Long(f)
 	resptest.Needs(f, 7, 0)
 	for _, seed := range []uint64{48, 1, 2, 3, 4, 5, 6, 7} { // 48 separates the databases of a restricted user's hash tag
 		f.Add(seed)

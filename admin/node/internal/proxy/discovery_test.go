@@ -18,6 +18,7 @@ import (
 // TestClientsLeaveDeadNode checks that stock cluster-mode and Sentinel clients switch to another node within 5 s of a kill. The
 // dead node's lease lasts much longer, and go-redis refreshes its node list only every 10 s.
 func TestClientsLeaveDeadNode(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	var nodes []*nodetest.Process
 	var cluster, sentinel, addrs []string

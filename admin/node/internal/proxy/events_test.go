@@ -80,6 +80,7 @@ func TestMigrationEmitsNoDeleteEvents(t *testing.T) {
 // TestNewerEventClasses enables the event classes that only newer servers support, and expects the same replies and events as from
 // the server itself.
 func TestNewerEventClasses(t *testing.T) {
+	resptest.EveryServer(t)
 	t.Parallel()
 	plain := resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 1, []string{resptest.StartRedis(t).Addr}, []string{resptest.StartRedis(t).Addr})

@@ -11,6 +11,7 @@ import (
 	"codis/admin"
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 	"codis/testdata/lab/inuse"
 )
 
@@ -90,6 +91,7 @@ func (u inUse) apply(command []string) {
 }
 
 func TestOrdinaryTrafficKeepsAFullClusterSharded(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := nodetest.StartInUse(t, inuse.Options{})
 	u := inUse{auto{t: t, addr: c.Addr}, c.Cluster}
@@ -183,6 +185,7 @@ func TestOrdinaryTrafficKeepsAFullClusterSharded(t *testing.T) {
 }
 
 func TestRulesInAFullCache(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := nodetest.StartInUse(t, inuse.Options{Evict: "volatile-lru", MaxMemory: 16 << 20})
 	u := inUse{auto{t: t, addr: c.Addr}, c.Cluster}

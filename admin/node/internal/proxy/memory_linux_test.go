@@ -27,6 +27,7 @@ var far = resptest.Keys(1, "k", func(slot int) bool { return slot == 0 })[0]
 // TestMemoryCap runs each workload against a node under ulimit -d. Another client must see no error, and the peak RSS must
 // stay within twice the budget plus the idle footprint.
 func TestMemoryCap(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	k := *memoryScale
 	limit := max(k*32, 64) << 20

@@ -29,6 +29,7 @@ type jobRun struct {
 // TestJobsUnderRandomSettings runs a random job under random values of the settings that affect it. Replies, data and keyspace
 // events must equal those of a plain server, and the source must evict nothing.
 func TestJobsUnderRandomSettings(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	for seed := range *jobSeeds {

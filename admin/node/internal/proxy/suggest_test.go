@@ -89,6 +89,7 @@ func wantRefusal(t *testing.T, addr, line, want string) {
 }
 
 func TestRuleInUseIsNotDeleted(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	addr, run := twoGroups(t)
 	wantRefusal(t, addr, "RENAME before:a before:b", "CROSSSLOT")
@@ -133,6 +134,7 @@ func TestSplitTransactionsAreStillProtected(t *testing.T) {
 }
 
 func TestRulesAreWidenedUnderLoad(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	addr, run := twoGroups(t)
 	run("CODIS.COLOCATE ADD a PREFIX q:a: GROUP 1")

@@ -11,11 +11,13 @@ import (
 	"codis/admin/node/internal/nodetest"
 	"codis/router"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 	"codis/testdata/lab/inuse"
 )
 
 // TestTopFindsANoisyUser follows the manual on a cluster in use: find the user, spread its load, and limit it.
 func TestTopFindsANoisyUser(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := nodetest.StartInUse(t, inuse.Options{})
 	nodetest.Do(t, c.Addr, "ACL", "SETUSER", "batch", "on", ">x", "~*", "+@all", "role:read")

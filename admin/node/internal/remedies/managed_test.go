@@ -203,6 +203,7 @@ func TestManagedCertificateRemedy(t *testing.T) {
 // TestPlannedWorkKeepsHealth checks that every node reports good health during planned maintenance, both in its local view and with
 // the leader's warnings.
 func TestPlannedWorkKeepsHealth(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 2, 2, 2)
 	o := managed(s, 1, 1)

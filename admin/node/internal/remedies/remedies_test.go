@@ -78,6 +78,7 @@ var remedyCases = []remedyCase{
 // TestRemedies provokes each problem, runs the commands that codis info prints, and checks that the problem clears and
 // that no key is lost.
 func TestRemedies(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for _, section := range warning.Catalog() {
 		for _, e := range section.Entries {

@@ -53,9 +53,7 @@ func (p smallDisk) fill(t *testing.T) {
 // TestLeaderWithFullDisk checks that another node takes over without affecting clients of the other nodes. The full node must
 // report the problem, become unready, and recover automatically once space is freed.
 func TestLeaderWithFullDisk(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes some seconds")
-	}
+	resptest.Long(t)
 	t.Parallel()
 	full := startOnSmallDisk(t, "n1", 8<<20)
 	nodes := nodetest.JoinProcesses(t, nodetest.Binary(t), full.Process)
@@ -121,6 +119,7 @@ func TestLeaderWithFullDisk(t *testing.T) {
 // TestFailoverWithFullFollower checks that a follower with a full disk stops serving, does not block a failover, and uses the new
 // master once it has space again.
 func TestFailoverWithFullFollower(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	servers := nodetest.Replicated(t, 1)
 	first := nodetest.StartProcess(t, "n1")
@@ -148,6 +147,7 @@ func TestFailoverWithFullFollower(t *testing.T) {
 
 // TestJournalNeverFillsTheDisk writes twice the size of the disk to a managed server.
 func TestJournalNeverFillsTheDisk(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	const disk, size = 256 << 20, 16 << 10

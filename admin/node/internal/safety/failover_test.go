@@ -16,6 +16,7 @@ import (
 // TestCutOffMasterNeverServesAgain checks that a partitioned master is replaced while it still accepts direct writes, and that it
 // rejoins as a replica without serving any client.
 func TestCutOffMasterNeverServesAgain(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	servers := nodetest.Replicated(t, 1)
 	proxy := nodetest.NewProxy(t, servers[0].Addr)
@@ -65,6 +66,7 @@ func addrsOfAll(groups [][]*resptest.Server) [][]string {
 // TestMassMasterOutageOnlyRaisesAlarm checks that no failover starts when most masters become unreachable together. The nodes
 // themselves may be partitioned, so they wait ten times down-after.
 func TestMassMasterOutageOnlyRaisesAlarm(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	groups := replicatedGroups(t, 2)
 	c := nodetest.NewCluster(t, 3, addrsOfAll(groups)...)

@@ -17,6 +17,7 @@ import (
 )
 
 func TestSwappedMastersAreNeitherServedNorOverwritten(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for _, size := range []int{1, 2} {
 		t.Run(fmt.Sprint(size, " servers per group"), func(t *testing.T) {
@@ -52,6 +53,7 @@ func TestSwappedMastersAreNeitherServedNorOverwritten(t *testing.T) {
 
 // TestForeignReplicaIsOverwrittenOnlyOnRequest starts a server with unrelated data at a replica's address.
 func TestForeignReplicaIsOverwrittenOnlyOnRequest(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for whose, label := range map[string]string{"unknown origin": "", `cluster "elsewhere"`: `{"origin":"elsewhere/1"}`} {
 		t.Run(whose, func(t *testing.T) {
@@ -179,6 +181,7 @@ func loadKept(t *testing.T, c admin.KeptCopy) *resptest.Server {
 
 // TestOwnDataRaisesNoAlarm restarts a group's only server without its label, or with an earlier one.
 func TestOwnDataRaisesNoAlarm(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	restart := func(g *nodetest.Guarded, keys int) {
 		g.Groups[0][0].Restart(g.T)
@@ -226,6 +229,7 @@ func TestOwnDataRaisesNoAlarm(t *testing.T) {
 // TestConfigRewriteDoesNotDisarmTheGuard checks that the restart guard still protects the replica if an operator runs CONFIG
 // REWRITE on a master, which then restarts with data missing.
 func TestConfigRewriteDoesNotDisarmTheGuard(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for name, args := range map[string][]string{"no persistence": nil, "old snapshot": {"--save", "3600 1"}} {
 		t.Run(name, func(t *testing.T) {
@@ -260,6 +264,7 @@ func TestConfigRewriteDoesNotDisarmTheGuard(t *testing.T) {
 // TestExpiredFieldsDoNotWin simulates a power loss after which the master lacks the last writes, but expired hash fields lengthen
 // its AOF.
 func TestExpiredFieldsDoNotWin(t *testing.T) {
+	resptest.EveryServer(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 4)
 	g := nodetest.NewGuarded(t, nodetest.WithAOF, 2)
@@ -287,6 +292,7 @@ func TestExpiredFieldsDoNotWin(t *testing.T) {
 // TestExpiringFieldsAreNoDivergence covers a master that keeps a hash whose last field has expired, while the replica has deleted
 // it.
 func TestExpiringFieldsAreNoDivergence(t *testing.T) {
+	resptest.EveryServer(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 4)
 	g := nodetest.NewGuarded(t, []string{"--enable-debug-command", "yes"}, 2)

@@ -72,6 +72,7 @@ func manualSteps(t *testing.T, c admin.KeptCopy, node string) (steps []func()) {
 // TestForcedPromotionShowsAndKeepsTheLoss also checks that servers with unreplicated writes wait for the operator if there is no
 // room to keep their data.
 func TestForcedPromotionShowsAndKeepsTheLoss(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	g := nodetest.NewGuarded(t, nodetest.WithAOF, 3)
 	master, behind, ahead := g.Groups[0][0], g.Groups[0][1], g.Groups[0][2]
@@ -132,6 +133,7 @@ func TestSmallMeasuredLossProceedsWithoutRoom(t *testing.T) {
 
 // TestRedundantCopiesAreNotKept checks that lossless restarts and promotions leave no kept copies.
 func TestRedundantCopiesAreNotKept(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	g := nodetest.NewGuarded(t, nodetest.WithAOF, 2)
 	first, second := g.Groups[0][0], g.Groups[0][1]
@@ -207,6 +209,7 @@ func TestDetachKeepsTheLastCopy(t *testing.T) {
 
 // TestManagedLosingCopyIsSetAside forces the promotion of a managed replica that missed writes.
 func TestManagedLosingCopyIsSetAside(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 1, 1)
 	addr := s.Nodes["n1"].Addr

@@ -9,6 +9,7 @@ import (
 	"codis/admin/node/internal/nodetest"
 	"codis/raftstore/topology"
 	"codis/router/resp"
+	"codis/router/resp/resptest"
 )
 
 // TestLossIsCounted freezes a master that has acknowledged unreplicated writes. When it returns, the history must report their
@@ -68,6 +69,7 @@ func TestLossIsCounted(t *testing.T) {
 // TestLossIsBounded kills a master that has acknowledged unreplicated writes. They can no longer be counted, so the nodes must
 // report an upper bound, even if the server restarts before its failure is noticed, as under systemd.
 func TestLossIsBounded(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	t.Run("stays down", func(t *testing.T) { t.Parallel(); lossIsBounded(t, false) })
 	t.Run("restarts immediately", func(t *testing.T) { t.Parallel(); lossIsBounded(t, true) })

@@ -15,6 +15,7 @@ import (
 // TestFailoverDuringCertificateRenewal replaces the backend certificate but not its key. Running nodes keep the old pair. A
 // restarted node has no valid pair, and must not remain the leader.
 func TestFailoverDuringCertificateRenewal(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	ca := securetest.NewAuthority(t)
 	files, own := ca.Issue(t, nil), ca.Issue(t, nil)
@@ -45,6 +46,7 @@ func TestFailoverDuringCertificateRenewal(t *testing.T) {
 // TestManagedServersConvertToTLS follows the manual with nodes that have no --tls-ca-cert-file, and a bundle that cat has made of a
 // file without a final newline.
 func TestManagedServersConvertToTLS(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	files, next := securetest.NewAuthority(t).Issue(t, nil), securetest.NewAuthority(t).Issue(t, nil)
 	bundle := filepath.Join(t.TempDir(), "bundle.crt")

@@ -177,6 +177,7 @@ func (d *deployment) awaitCertificates(ca *securetest.Authority, expiry time.Tim
 // TestSecondYear follows rotation.md for every secret under load, lets the first certificates expire, and restarts everything. It
 // then destroys all machines, and restores a backup onto four new ones.
 func TestSecondYear(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 6, 2)
 	oldCA, newCA, backendCA := securetest.NewAuthority(t), securetest.NewAuthority(t), filepath.Join(t.TempDir(), "ca.crt")

@@ -97,6 +97,7 @@ func newSite(t *testing.T) (*nodetest.Site, admin.Fleet) {
 // TestRotationKeepsClientState rotates both secrets during a migration, and then under clients whose state lives on server
 // connections. Replicas log in with the server password here, because the restart guard is off.
 func TestRotationKeepsClientState(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s, before := newSite(t)
 	addr, first := s.Nodes["n2"].Addr, s.Password()
@@ -188,6 +189,7 @@ func TestRotationKeepsClientState(t *testing.T) {
 
 // TestRotationSurvivesKills kills the leader at each step. For the server password, it also kills the leader's servers once.
 func TestRotationSurvivesKills(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s, before := newSite(t)
 	passwords := []string{s.Password()}
@@ -232,6 +234,7 @@ func TestRotationSurvivesKills(t *testing.T) {
 // TestMachineDownDuringRotation checks that a rotation waits for a machine, that FORCE locks it out visibly, and that the documented
 // way back works. The machine's servers return with the old password.
 func TestMachineDownDuringRotation(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s, before := newSite(t)
 	n1, n3, old := s.Nodes["n1"], s.Nodes["n3"], s.Password()
@@ -271,6 +274,7 @@ func TestMachineDownDuringRotation(t *testing.T) {
 
 // TestRemovedMachineIsLockedOut checks that neither the secret nor the token of a removed node lets it return after a rotation.
 func TestRemovedMachineIsLockedOut(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	n1 := nodetest.StartProcess(t, "n1")
 	n1.WaitReady(t)
@@ -311,6 +315,7 @@ func TestRemovedMachineIsLockedOut(t *testing.T) {
 // TestRecoveryFromBeforeRotation recovers from a node that has missed both rotations. The servers keep running, and must return to
 // the password that the recovered topology has.
 func TestRecoveryFromBeforeRotation(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 1, 1, 0)
 	n1, n2, stale := s.Nodes["n1"], s.Nodes["n2"], s.Nodes["n3"]
@@ -356,6 +361,7 @@ func TestRecoveryFromBeforeRotation(t *testing.T) {
 
 // TestRemovedMachineGetsNoWrites removes a node that has a replica, in a cluster without room for another one.
 func TestRemovedMachineGetsNoWrites(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 1, 1, 1)
 	nodetest.WaitResult(t, s.Nodes["n1"].Addr, "codis_voters:n1,n2,n3", "CODIS.INFO")
@@ -399,6 +405,7 @@ func TestRemovedMachineGetsNoWrites(t *testing.T) {
 }
 
 func TestRotationDoesNotWaitForARemovedNode(t *testing.T) {
+	resptest.EveryServer(t)
 	t.Parallel()
 	s := nodetest.NewSite(t, 1, 1, 1)
 	nodetest.WaitResult(t, s.Nodes["n1"].Addr, "codis_voters:n1,n2,n3", "CODIS.INFO")

@@ -42,6 +42,7 @@ type server struct {
 }
 
 func newGroup(t *testing.T, replicas int) *group {
+	resptest.Long(t)
 	t.Parallel()
 	library := filepath.Join(t.TempDir(), "sick.so")
 	if out, err := exec.Command("cc", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o", library, "../../../../testdata/sick/sick.c", "-ldl").CombinedOutput(); err != nil {
@@ -239,6 +240,7 @@ func TestFailedAndDeletedAOFs(t *testing.T) {
 }
 
 func TestDrainBesideANewerReplicaUsesATemporaryOne(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Reference(t)
 	newer, err := resptest.NewerPath()

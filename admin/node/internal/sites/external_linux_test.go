@@ -89,6 +89,7 @@ func counter(t *testing.T, s *resptest.Server, section, name string) int64 {
 }
 
 func TestStandbyIsNotUsedForFailoverOrDurability(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newPair(t, 1, 1, nil)
 	addr, local := c.east.Addr, startServer(t)
@@ -176,6 +177,7 @@ func TestStandbyNodeServesItsSite(t *testing.T) {
 }
 
 func TestFullSynchronizationsTakeTurns(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newPair(t, 3, 1, nil)
 	nodetest.FillKeys(t, c.east.Addr, 300)
@@ -230,6 +232,7 @@ func TestFullSynchronizationsTakeTurns(t *testing.T) {
 
 // A disaster strikes after a cutover whose copies have not reached the standby, although its table has.
 func TestTakeoverRevertsAnUnreplicatedCutover(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for name, command := range map[string][]string{"slots": {"CODIS.MIGRATE", "0", "511", "2"}, "rule": {"CODIS.COLOCATE", "ADD", "all", "PREFIX", "key:"}} {
 		t.Run(name, func(t *testing.T) {
@@ -261,6 +264,7 @@ func TestTakeoverRevertsAnUnreplicatedCutover(t *testing.T) {
 }
 
 func TestTakeoverUsesTheNewestStateAndNeedsTheAdminRole(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newPair(t, 1, 3, nil)
 	nodetest.Do(t, c.east.Addr, "SET", "key", "kept")
@@ -302,6 +306,7 @@ func TestTakeoverUsesTheNewestStateAndNeedsTheAdminRole(t *testing.T) {
 }
 
 func TestStandbyKeepsDataThatItsMasterHasLost(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newPair(t, 1, 1, nil)
 	addr := c.east.Addr
@@ -326,6 +331,7 @@ func TestStandbyKeepsDataThatItsMasterHasLost(t *testing.T) {
 }
 
 func TestPromotionAfterQuorumRecovery(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newPair(t, 1, 2, nil)
 	nodetest.Do(t, c.east.Addr, "SET", "key", "kept")
@@ -360,6 +366,7 @@ func TestPromotionAfterQuorumRecovery(t *testing.T) {
 }
 
 func TestTakeoverRevertsACutoverToAGroupWithoutACopy(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newPair(t, 2, 1, nil)
 	east, west := c.east.Addr, c.west[0].Addr
@@ -381,6 +388,7 @@ func TestTakeoverRevertsACutoverToAGroupWithoutACopy(t *testing.T) {
 
 // Only the primary site's node is lost, while the standby's replica of group 1 is down and the other has just been flushed.
 func TestMasterThatServesAfterATakeoverIsNotAbandonedLater(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newPair(t, 2, 1, nil)
 	west := c.west[0].Addr
@@ -406,6 +414,7 @@ func TestMasterThatServesAfterATakeoverIsNotAbandonedLater(t *testing.T) {
 
 // The standby's servers receive a rule job's whole batch, but its node only the start.
 func TestTakeoverRepeatsARuleJobWhoseSwitchItHasMissed(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newPair(t, 2, 1, nil)
 	east, west := c.east.Addr, c.west[0]

@@ -10,6 +10,7 @@ import (
 
 	"codis/admin"
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp/resptest"
 	"codis/router/secure/securetest"
 	"codis/testdata/lab/ledger"
 	"codis/testdata/lab/link"
@@ -17,6 +18,7 @@ import (
 
 // TestMaintenanceAtTwoSites combines sites with TLS, restarts, drains and rotations.
 func TestMaintenanceAtTwoSites(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	w, ca := newWorld(t), securetest.NewAuthority(t)
 	withTLS := func() []string {

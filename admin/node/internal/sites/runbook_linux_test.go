@@ -13,6 +13,7 @@ import (
 	"codis/admin"
 	"codis/admin/node/internal/nodetest"
 	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
 	"codis/testdata/lab/ledger"
 )
 
@@ -20,6 +21,7 @@ const roundTrip = 80 * time.Millisecond
 
 // TestRunbook follows the manual from adding a standby to the return of a lost site, under a checked write load.
 func TestRunbook(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	w := newWorld(t)
 	r := newRunbook(w, "start", "group", "backup", "demo") // the other tests of this suite, and those of backups and the demo, run these
@@ -174,6 +176,7 @@ func wantWritesBefore(t *testing.T, load *nodetest.Load, bound time.Time, addr s
 }
 
 func TestRemovedSiteLeavesNothingBehind(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	w := newWorld(t)
 	w.add("east", 1, true, nil)
@@ -205,6 +208,7 @@ func TestRemovedSiteLeavesNothingBehind(t *testing.T) {
 }
 
 func TestScaleInAfterATakeoverKeepsTheOldSitesWrites(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	w := newWorld(t)
 	w.add("east", 1, true, nil)

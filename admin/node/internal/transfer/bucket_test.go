@@ -48,7 +48,7 @@ type objectStore struct {
 func newObjectStore(t *testing.T) *objectStore {
 	path, err := exec.LookPath(filepath.Join(os.Getenv("CODIS_TEST_SERVERS"), "minio/bin/minio"))
 	if err != nil {
-		resptest.Unavailable(t, "needs MinIO; run the tests with make test: %v", err)
+		resptest.Unavailable(t, "needs MinIO; run the tests with make test-all: %v", err)
 	}
 	s := &objectStore{t: t, path: path, addr: nodetest.FreeAddr(t), dir: t.TempDir(), lab: nodetest.NewLab(t)}
 	s.Client, err = minio.New(s.addr, &minio.Options{Creds: credentials.NewStaticV4(accessKey, secretKey, ""), MaxRetries: 1})
@@ -102,6 +102,7 @@ func nextBackup(t *testing.T, addr string) admin.Backups {
 }
 
 func TestBackupsInABucket(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	store, c := newObjectStore(t), nodetest.StartInUse(t, inuse.Options{MaxMemory: 64 << 20, Fill: 5})
 	large := make([]byte, 20<<20) // more than one part of an upload

@@ -98,6 +98,7 @@ func TestCopyInterruptedDuringSwitchover(t *testing.T) {
 
 // TestCopyIntoClusterThatEvicts checks that copy detects evictions through the node when it lacks the servers' password.
 func TestCopyIntoClusterThatEvicts(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	from, to := resptest.StartRedis(t), resptest.StartRedis(t, "--requirepass", "pass", "--maxmemory", "10mb", "--maxmemory-policy", "allkeys-lru")

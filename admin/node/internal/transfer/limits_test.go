@@ -12,12 +12,14 @@ import (
 	"codis/admin"
 	"codis/admin/node/internal/nodetest"
 	"codis/raftstore/topology"
+	"codis/router/resp/resptest"
 )
 
 var longUsers = flag.Int("long-users", 40, "number of users whose rules have the maximum length")
 
 // TestRestoreAtAllLimits restores a cluster that has as many users, prefixes and databases as it can.
 func TestRestoreAtAllLimits(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	old, dir := nodetest.NewSite(t, 1), filepath.Join(t.TempDir(), "backup")
 	old.Run("scale --groups 1 --replicas 0")

@@ -106,6 +106,7 @@ func wantUntouched(s *nodetest.Site) {
 }
 
 func TestRestoreRebuildsManagedCluster(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	old, dir := nodetest.NewSite(t, 3, 3), t.TempDir()
@@ -205,6 +206,7 @@ const (
 )
 
 func TestRestoredDataSurvivesImmediatePowerLoss(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	dir, s := externalBackup(t, 1, 2000, 10), nodetest.NewSite(t, 1, 1)
@@ -220,6 +222,7 @@ func TestRestoredDataSurvivesImmediatePowerLoss(t *testing.T) {
 
 // TestRestoreNeedsRoomForOneGroupOnly grows and shrinks a cluster of 24 MB, whose largest group has half of the data either way.
 func TestRestoreNeedsRoomForOneGroupOnly(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	const keys, size = 6000, 4000
 	for from, to := range map[int]int{2: 4, 4: 2} {
@@ -273,6 +276,7 @@ func startSlowRestore(s *nodetest.Site, args ...string) (cmd *nodetest.Command, 
 const slowKeys = 20000
 
 func TestManagedRestoreRollsBack(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	dir, s := externalBackup(t, 1, slowKeys, 10), nodetest.NewSite(t, 2)
@@ -324,6 +328,7 @@ func TestManagedRestoreRollsBack(t *testing.T) {
 }
 
 func TestManagedRestoreCanBeRerunAfterKill(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	dir := externalBackup(t, 1, 2000, 10)
@@ -348,6 +353,7 @@ func TestManagedRestoreCanBeRerunAfterKill(t *testing.T) {
 
 // TestSupersededRestoreChangesNothing resumes a suspended restore after a second one has reused its servers' addresses.
 func TestSupersededRestoreChangesNothing(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	dir, s := externalBackup(t, 2, slowKeys, 10), nodetest.NewSite(t, 1)
@@ -362,6 +368,7 @@ func TestSupersededRestoreChangesNothing(t *testing.T) {
 }
 
 func TestManagedRestoreSurvivesLossOfLeader(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	dir, s := externalBackup(t, 1, slowKeys, 10), nodetest.NewSite(t, 1, 1, 1)
@@ -394,6 +401,7 @@ func TestManagedRestoreSurvivesLossOfLeader(t *testing.T) {
 
 // TestRestoreOfManyDatabases also checks that the cause of a server's exit is reported, since the rollback deletes its log.
 func TestRestoreOfManyDatabases(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	server := resptest.StartRedis(t, "--databases", "32")
 	old, dir := nodetest.NewCluster(t, 1, []string{server.Addr}), t.TempDir()
@@ -416,6 +424,7 @@ func TestRestoreOfManyDatabases(t *testing.T) {
 
 // TestManagedRestoreReportsOutcomeOfCommit injects faults around the command that creates the groups.
 func TestManagedRestoreReportsOutcomeOfCommit(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	dir := externalBackup(t, 1, 300, 10)
 	for name, reply := range map[string]error{"lost reply": io.EOF, "wrong reply": &resp.ServerError{Code: "ERR"}, "other process": nil} {

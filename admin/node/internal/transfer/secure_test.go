@@ -84,6 +84,7 @@ func (c *protected) wantRestored(tls string) {
 }
 
 func TestRestoreWithTLSAndPasswords(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	lost, files := securetest.NewAuthority(t).Issue(t, nil), securetest.NewAuthority(t).Issue(t, nil)
 	old, secured, plain := startProtected(t, 2, lost), t.TempDir(), t.TempDir()
@@ -143,6 +144,7 @@ func TestRestoreWithTLSAndPasswords(t *testing.T) {
 
 // TestRestoreOntoExternalServersBesideManagedNodes checks that the released forms do not create managed servers.
 func TestRestoreOntoExternalServersBesideManagedNodes(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	dir := externalBackup(t, 1, 300, 10)
 	table := filepath.Join(dir, "cluster.json")

@@ -18,6 +18,7 @@ import (
 // TestBackupsWithSites backs up at both sites, with the link slow and then stalled, and restores with and without sites. It
 // also runs the commands that must cope with a lost site.
 func TestBackupsWithSites(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s, wan := nodetest.NewSite(t), link.New()
 	t.Cleanup(wan.Close)

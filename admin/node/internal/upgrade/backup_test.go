@@ -14,6 +14,7 @@ import (
 // TestRestoreBackupOfRelease restores a backup that a release wrote onto managed servers. It also restores it onto nodes of that
 // release with the current command, since the CLI may be upgraded first.
 func TestRestoreBackupOfRelease(t *testing.T) {
+	resptest.Long(t)
 	forEachRelease(t, func(t *testing.T, r *release) {
 		resptest.Needs(t, 6, 2)
 		const keys = 200
@@ -77,6 +78,7 @@ func TestRestoreBackupOfRelease(t *testing.T) {
 }
 
 func TestRestoreBackupOfReleasedManagedCluster(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	old, dir := nodetest.NewSiteOf(t, format6.binary(t), 2), t.TempDir()
 	old.Run("scale --groups 2 --replicas 0")

@@ -14,6 +14,7 @@ import (
 // TestUpgradeInMidMove upgrades nodes of state format 4 one at a time during a running, paused or canceled migration. The migration
 // must finish with every key intact. New migrations must wait for the upgrade and report that as their reason.
 func TestUpgradeInMidMove(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	old := format4.binary(t)
 	for _, test := range []struct{ name, subcommand string }{{"running", ""}, {"paused", "PAUSE"}, {"canceled", "CANCEL"}} {
@@ -39,6 +40,7 @@ func TestUpgradeInMidMove(t *testing.T) {
 
 // TestUpgradeInMidCopy checks that a job that is half copied under state format 5 finishes after a rolling upgrade.
 func TestUpgradeInMidCopy(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	u := &midMove{T: t, nodes: nodetest.StartProcessesOf(t, format5.binary(t)), want: map[string]string{}}
 	u.fill()
@@ -85,16 +87,22 @@ func (u *midMove) halfway(subcommand string) (job int64) {
 	last := nodetest.Do(u, addr, "CODIS.SLOTS").Array[0].Array[1].Int
 	job = nodetest.Do(u, addr, "CODIS.MIGRATE", "0", fmt.Sprint(last), "2", "KEYS", "200").Int
 	nodetest.WaitJob(u, addr, job, "keys to move", func(j nodetest.JobStatus) bool { return j.Keys >= 300 })
+	var writes [][]string // one pipeline, so that they finish long before the migration does
 	for i := range upgradeKeys {
 		key := fmt.Sprint("key:", i)
 		switch i % 10 {
 		case 0:
-			nodetest.Do(u, addr, "APPEND", key, "+")
+			writes = append(writes, []string{"APPEND", key, "+"})
 			u.want[key] += "+"
 		case 1:
-			nodetest.Do(u, addr, "DEL", key)
+			writes = append(writes, []string{"DEL", key})
 			delete(u.want, key)
 		}
+	}
+	replies, err := nodetest.DialNode(u, addr).Pipeline(u.Context(), writes...)
+	nodetest.Must(u, err)
+	for _, reply := range replies {
+		nodetest.Must(u, reply.Err())
 	}
 	if subcommand != "" {
 		nodetest.Do(u, addr, "CODIS.JOB", fmt.Sprint(job), subcommand)

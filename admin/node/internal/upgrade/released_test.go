@@ -26,6 +26,7 @@ var writeInterface = flag.String("write-interface", "", "write today's interface
 // TestReleasedInterface checks that every command, flag, reply field, route and metric of each release still exists. Additions are
 // allowed.
 func TestReleasedInterface(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	master, replica, other := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 1, []string{master.Addr, replica.Addr}, []string{other.Addr})

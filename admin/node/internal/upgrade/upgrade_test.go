@@ -95,7 +95,10 @@ func (r *release) binary(t *testing.T) string {
 // TestRollingUpgrade replaces the nodes of a released cluster under load, one at a time. Every
 // node accepts changes under every leader, and the storage format is raised only after the last
 // upgrade. A downgrade is then refused.
-func TestRollingUpgrade(t *testing.T) { forEachRelease(t, testRollingUpgrade) }
+func TestRollingUpgrade(t *testing.T) {
+	resptest.Long(t)
+	forEachRelease(t, testRollingUpgrade)
+}
 
 func testRollingUpgrade(t *testing.T, r *release) {
 	old := r.binary(t)
@@ -122,7 +125,10 @@ func testRollingUpgrade(t *testing.T, r *release) {
 
 // TestUpgradeOfReleasedData opens the data directories in testdata/upgrade with the release that
 // wrote them, and then upgrades one node at a time. The state must be the same at each step.
-func TestUpgradeOfReleasedData(t *testing.T) { forEachRelease(t, testUpgradeOfReleasedData) }
+func TestUpgradeOfReleasedData(t *testing.T) {
+	resptest.Long(t)
+	forEachRelease(t, testUpgradeOfReleasedData)
+}
 
 func testUpgradeOfReleasedData(t *testing.T, r *release) {
 	old := r.binary(t)
@@ -171,6 +177,7 @@ var keptSettings = map[string]string{"colocate": "suggest", "transactions": "one
 // TestManagedUpgrade upgrades a managed cluster without restarting its servers. Their directories then survive a power cut,
 // after which one machine has a new address. Finally the cluster moves to a second site.
 func TestManagedUpgrade(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	s := nodetest.NewSiteOf(t, format6.binary(t), 2, 2, 2)
 	s.Run("scale --groups 2 --replicas 1")
@@ -299,6 +306,7 @@ func checkNoDowngrade(t *testing.T, p *nodetest.Process, old string) {
 // TestJournalStartsAfterUpgrade upgrades a managed cluster that has a kept copy. Without a restart of its servers, it can then restore
 // keys from that copy and undo a flush.
 func TestJournalStartsAfterUpgrade(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
 	s := nodetest.NewSiteOf(t, format7.binary(t), 1, 1)

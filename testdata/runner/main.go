@@ -1,0 +1,90 @@
+// Command runner runs the tests for make test and make test-all.
+//
+// The first stage runs every package with -short, and records the tests that skipped themselves or asked for another run through
+// resptest's selectors. The second stage (-rest) runs exactly those. go test cannot select tests that way, and it leaves processors
+// idle while the last tests of a package wait for timers.
+package main
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+)
+
+func main() {
+	r := &runner{out: os.Stdout, root: ".", id: rand.Text()}
+	rest := flag.Bool("rest", false, "run the tests that the first stage left, instead of the first stage")
+	servers := flag.String("servers", "", "directories with other versions of redis-server, separated by colons, for -rest")
+	flag.IntVar(&r.processes, "p", runtime.NumCPU()+1, "number of test processes at a time")
+	flag.Parse()
+	r.servers = []string{""}
+	for _, dir := range filepath.SplitList(*servers) {
+		if _, err := os.Stat(filepath.Join(dir, "redis-server")); err == nil { // Make has reported a failed download
+			r.servers = append(r.servers, dir)
+		}
+	}
+	r.strict = os.Getenv("CODIS_TEST_STRICT") != "" && os.Getenv("CODIS_TEST_UNPRIVILEGED") == ""
+	var err error
+	if *rest {
+		err = r.secondStage()
+	} else {
+		err = r.firstStage(flag.Args())
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+// recordFile passes the results of the first stage to the second.
+const recordFile = "bin/test/first-stage.json"
+
+func (r *runner) firstStage(patterns []string) error {
+	record := filepath.Join(r.root, recordFile)
+	if err := os.RemoveAll(record); err != nil {
+		return err
+	}
+	list, err := r.goTool(append([]string{"list", "-f", "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}"}, patterns...)...)
+	if err != nil {
+		return err
+	}
+	var jobs []job
+	for path := range strings.FieldsSeq(list) {
+		_, dir, _ := strings.Cut(path, "/")
+		jobs = append(jobs, job{dir: "./" + dir})
+	}
+	tests, err := r.runAll(jobs)
+	if tests == nil {
+		return err
+	}
+	if n := len(skipped(tests)); n > 0 {
+		fmt.Fprintf(r.out, "%d more tests are long, or need another server or program; make test-all runs them\n", n)
+	}
+	text, _ := json.Marshal(tests)
+	return errors.Join(err, os.WriteFile(record, text, 0o644))
+}
+
+func (r *runner) secondStage() error {
+	text, err := os.ReadFile(filepath.Join(r.root, recordFile))
+	if err != nil {
+		return fmt.Errorf("run make test first: %w", err)
+	}
+	var tests []test
+	if err := json.Unmarshal(text, &tests); err != nil {
+		return err
+	}
+	tests, err = r.runAll(plan(tests, r.servers))
+	for _, t := range skipped(tests) {
+		fmt.Fprintf(r.out, "skipped on every server: %s %s\n%s", t.Dir, t.Name, t.output)
+		if r.strict {
+			err = errors.Join(err, fmt.Errorf("%s %s did not run", t.Dir, t.Name))
+		}
+	}
+	return err
+}
