@@ -5,6 +5,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"syscall"
+	"time"
 
 	urfave "github.com/urfave/cli/v2"
 
@@ -115,7 +117,10 @@ func serve(ctx context.Context, cfg config.Config, c *urfave.Context) error {
 	}}, log)
 }
 
-// version is set by the linker. If it is empty, versionText uses the build information.
+// release is the version of this source tree. TestVersionsAgree in admin/package lists the files that repeat it.
+const release = "1.0.0"
+
+// version replaces the reported version if the linker sets it.
 var version string
 
 func versionCommand() *urfave.Command {
@@ -129,23 +134,24 @@ func versionCommand() *urfave.Command {
 	}
 }
 
-// versionText returns the version set by the linker, falling back to the module version or VCS revision.
+// versionText returns the version that this binary reports. A build from a Git checkout other than the release's tag appends the
+// commit's time and hash, so that operators can tell such builds apart and package managers can order them.
 func versionText() string {
-	if version != "" {
-		return version
-	}
 	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		return "devel"
+	if version != "" || !ok || info.Main.Version == "v"+release {
+		return cmp.Or(version, release)
 	}
-	if v := info.Main.Version; v != "" && v != "(devel)" {
-		return v
-	}
-	text := "devel"
+	settings := map[string]string{}
 	for _, s := range info.Settings {
-		if s.Key == "vcs.revision" && len(s.Value) >= 12 {
-			text += "-" + s.Value[:12]
-		}
+		settings[s.Key] = s.Value
+	}
+	committed, err := time.Parse(time.RFC3339, settings["vcs.time"])
+	if err != nil { // built without Git
+		return release
+	}
+	text := fmt.Sprintf("%s+%s.%.8s", release, committed.Format("20060102150405"), settings["vcs.revision"])
+	if settings["vcs.modified"] == "true" {
+		text += ".dirty"
 	}
 	return text
 }
