@@ -1,5 +1,6 @@
 # Targets for developers and CI. Pass arguments in ARGS: make demo ARGS="--port 7000", make bench ARGS="--only get-p1".
-VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null)
+# Replaces the version in main.go for the targets build and package.
+VERSION     ?=
 STATICCHECK := go run honnef.co/go/tools/cmd/staticcheck@v0.8.2
 TOOLS       := ./testdata/lab ./testdata/lab/inuse ./testdata/lab/inuse/serve ./testdata/lab/launch ./testdata/lab/ledger ./testdata/lab/ports ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/driver ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire \
 	./testdata/metricstest ./testdata/typecheck ./testdata/sim ./testdata/sim/model ./testdata/sim/network
@@ -57,7 +58,16 @@ cross: ## Type-check for the other systems that the manual names
 	go run ./testdata/typecheck darwin/arm64 freebsd/amd64
 
 package: build ## Build a .tar.gz, a .deb and an .rpm in bin/package
+	rm -rf bin/package
 	admin/package/build.sh bin/codis bin/package
+
+.PHONY: release release-test
+release: ## Build the files of a release in bin/release (needs micromamba); TAG=vX.Y.Z fails unless that is the source's version
+	admin/package/release.sh
+
+release-test: release ## Check that a second build gives the same files, and run both architectures' binaries under qemu-user
+	testdata/tools.sh bin/tools redis-server redis-cli qemu-aarch64 qemu-x86_64
+	admin/package/release-test.sh
 
 package-test: ## Test the committed version's packages in a Debian chroot and under systemd-nspawn (needs root)
 	cd admin/package/schema && go run . ../kubernetes.yaml

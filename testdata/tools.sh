@@ -16,6 +16,7 @@ for tool in "$@"; do
 	missing="$missing $tool"
 	case "$tool" in
 	redis-*) packages="$packages redis-server redis-tools" ;;
+	qemu-*) packages="$packages qemu-user" ;;
 	# A pattern, because promtool is a separate package only in newer distributions.
 	prometheus | promtool) packages="$packages ^prom(etheus|tool)$" ;;
 	*) packages="$packages $tool" ;;

@@ -28,6 +28,7 @@ contents:
   - {src: completion/codis.zsh, dst: /usr/share/zsh/site-functions/_codis, packager: rpm}
   - {src: completion/codis.fish, dst: /usr/share/fish/vendor_completions.d/codis.fish}
   - {src: LICENSE, dst: /usr/share/doc/codis/copyright}
+  - {src: doc/*, dst: /usr/share/doc/codis/}
   # May contain passwords. Local changes survive an upgrade or removal.
   - dst: /etc/codis
     type: dir
@@ -42,6 +43,10 @@ scripts:
   postinstall: scripts/postinstall.sh
   preremove: scripts/preremove.sh
   postremove: scripts/postremove.sh
+
+# The default is the host name, which would make builds differ.
+rpm:
+  buildhost: localhost
 
 overrides:
   deb:
