@@ -26,6 +26,14 @@ if [ "${1:-}" != inside ]; then
 	cp "$work"/clone/bin/package/*.rpm "$root/codis.rpm"
 	cp "$work"/clone/bin/package/*.tar.gz "$root/codis.tar.gz"
 	cp "$0" "$work/codis" "$root"
+	releases="96f7fd7 d6c327a"
+	mkdir "$root/earlier"
+	git clone -q "$work/clone" "$work/earlier"
+	for commit in $releases; do
+		git -C "$work/earlier" checkout -q "$commit"
+		make -C "$work/earlier" package
+		mv "$work/earlier/bin/package" "$root/earlier/$commit"
+	done
 	unshare --mount --net --pid --uts --ipc --fork --kill-child sh -euc '
 		ip link set lo up
 		mount -t proc proc "$0/proc"
@@ -36,13 +44,14 @@ if [ "${1:-}" != inside ]; then
 	cp "$work/root/codis.deb" "$work/clone/admin/docs/setup.md" "$root"
 	"$here/guide.sh" "$root"
 
-	root="$work/booted"
-	cp -a "$system" "$root"
-	cp "$work/root/codis.deb" "$work/clone/admin/docs/configuration.md" "$root"
-	git -C "$work/clone" checkout -q 96f7fd7 # the previous release
-	make -C "$work/clone" package
-	cp "$work"/clone/bin/package/*.deb "$root/released.deb"
-	"$here/boot.sh" "$root"
+	for commit in $releases; do
+		echo "upgrade from $commit:"
+		root="$work/booted-$commit"
+		cp -a "$system" "$root"
+		cp "$work/root/codis.deb" "$work/clone/admin/docs/configuration.md" "$root"
+		cp "$work/root/earlier/$commit"/*.deb "$root/released.deb"
+		"$here/boot.sh" "$root"
+	done
 	exit
 fi
 
@@ -151,5 +160,22 @@ rpm --install --nodeps codis.rpm # its dependencies are there, as packages of De
 [ "$(codis version)" = "$version" ] || fail "the .rpm has another version"
 rpm --erase codis
 [ ! -e /usr/bin/codis ] || fail "the .rpm has left something"
+
+# Both package managers must rank this version, with or without its commit suffix, above the earlier 0+DATE.HASH versions.
+new=$(dpkg-deb --field codis.deb Version)
+for earlier in /earlier/*; do
+	old=$(dpkg-deb --field "$earlier"/*.deb Version)
+	for candidate in "$new" "${new%%+*}"; do
+		dpkg --compare-versions "$candidate" gt "$old" || fail "dpkg does not rank $candidate above $old"
+		[ "$(rpm --eval "%{lua:print(rpm.vercmp('$candidate', '$old'))}")" = 1 ] || fail "rpm does not rank $candidate above $old"
+	done
+	rpm --install --nodeps "$earlier"/*.rpm
+	echo 'zone here' >>/etc/codis/codis.conf
+	rpm --upgrade --nodeps codis.rpm
+	[ "$(codis version)" = "$version" ] || fail "rpm has not upgraded $old"
+	grep -qx 'zone here' /etc/codis/codis.conf || fail "the rpm upgrade has replaced the configuration"
+	rpm --erase codis
+	echo "ok: $new replaces $old"
+done
 redis-cli -p 6379 SHUTDOWN NOSAVE
 echo "all packages are in order: $version"
