@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs shellcheck on shell scripts, ruff on Python, and ESLint and tsc --checkJs on JavaScript.
+# Runs shellcheck on shell scripts, actionlint on workflows, ruff on Python, and ESLint and tsc --checkJs on JavaScript.
 # The files in exempt.txt predate these checks. Do not add to that list.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -10,7 +10,10 @@ mapfile -t javascript < <(grep 'js$' <<<"$files")
 
 shellcheck "${shell[@]}"
 
-PATH=$PATH:$PWD/bin/ruff/bin
+PATH=$PATH:$PWD/bin/actionlint/bin:$PWD/bin/ruff/bin
+command -v actionlint >/dev/null || micromamba create -qy -p "$PWD/bin/actionlint" --no-deps --override-channels -c conda-forge actionlint=1.7
+actionlint .github/workflows/*.yml
+
 command -v ruff >/dev/null || micromamba create -qy -p "$PWD/bin/ruff" --no-deps --override-channels -c conda-forge ruff=0.16
 ruff check --no-cache --config .ci/lint/ruff.toml .
 ruff format --no-cache --config .ci/lint/ruff.toml --check .

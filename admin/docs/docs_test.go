@@ -17,7 +17,7 @@ var (
 	id   = regexp.MustCompile(`id="([^"]+)"`)
 )
 
-// TestLinks checks that all links in the README and the manual resolve.
+// TestLinks checks that all links in the README, the security policy and the manual resolve.
 func TestLinks(t *testing.T) {
 	t.Parallel()
 	root := filepath.Join("..", "..")
@@ -36,6 +36,7 @@ func TestLinks(t *testing.T) {
 	}
 	readme := resptest.ReadFile(t, filepath.Join(root, "README.md"))
 	check("README.md", string(readme))
+	check(".github/SECURITY.md", string(resptest.ReadFile(t, filepath.Join(root, ".github", "SECURITY.md"))))
 	for _, p := range Pages() {
 		check("admin/docs/"+p.Name+".md", p.Text)
 		if !strings.Contains(string(readme), "admin/docs/"+p.Name+".md") {
