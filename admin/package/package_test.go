@@ -22,6 +22,32 @@ func read(t *testing.T, path string) string {
 	return string(text)
 }
 
+// TestVersionsAgree checks that every file that repeats the version has the one in main.go.
+func TestVersionsAgree(t *testing.T) {
+	t.Parallel()
+	firstMatch := func(file, pattern string) string {
+		match := regexp.MustCompile("(?m)" + pattern).FindStringSubmatch(read(t, file))
+		if match == nil {
+			t.Fatalf("%s has no match for %s", file, pattern)
+		}
+		return match[1]
+	}
+	want := firstMatch("../../main.go", `^const release = "(\d+\.\d+\.\d+)"$`)
+	for _, c := range []struct{ file, pattern string }{
+		{"../../README.md", `This is version (\S+):`},
+		{"../../README.md", `-t codis:(\S+)`},
+		{"../docs/releases.md", `^## Version (\S+) \(\d{4}-\d\d-\d\d\)$`},
+		{"Containerfile", `-t codis:(\S+)`},
+		{"chart/Chart.yaml", `^version: (\S+)`},
+		{"chart/Chart.yaml", `^appVersion: "(.+)"`},
+		{"kubernetes.yaml", `^ +image: \S*codis:([^"\s]+)`},
+	} {
+		if got := firstMatch(c.file, c.pattern); got != want {
+			t.Errorf("%s: %s matches version %s, want %s", c.file, c.pattern, got, want)
+		}
+	}
+}
+
 // TestUnit checks that the systemd units are valid, and that the service is well sandboxed.
 func TestUnit(t *testing.T) {
 	t.Parallel()
