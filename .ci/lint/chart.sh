@@ -16,7 +16,16 @@ for invalid in nodes=2 groups=5 replicas=3 node=5; do
 	if command helm template codis chart --kube-version 1.28.0 --set $invalid &>/dev/null; then echo "the chart accepts $invalid" && exit 1; fi
 done
 
-manifest=$(sed '/^[^#]/,$d' kubernetes.yaml && helm template codis chart --kube-version 1.28.0 --no-hooks --is-upgrade --set existingSecret=codis)
+fail() { echo "$*" >&2 && exit 1; }
+render() { helm template --kube-version 1.28.0 "$@"; }
+# expect LINE ARGUMENTS... checks that the rendered chart has this line, apart from its indentation.
+expect() { render "${@:2}" | sed 's/^ *//' | grep -xF -- "$1" >/dev/null || fail "helm template ${*:2}: no line '$1'"; }
+
+version=$(sed -n 's/^version: //p' chart/Chart.yaml)
+expect "image: registry:5000/codis:$version" codis chart --set image=registry:5000/codis
+for image in codis:latest codis@sha256:0123; do expect "image: $image" codis chart --set image=$image; done
+
+manifest=$(sed '/^[^#]/,$d' kubernetes.yaml && render codis chart --no-hooks --is-upgrade --set existingSecret=codis)
 if [ "${1:-}" = --update ]; then
 	printf '%s\n' "$manifest" >kubernetes.yaml
 elif ! diff -u kubernetes.yaml - <<<"$manifest"; then

@@ -30,7 +30,7 @@ func TestResize(t *testing.T) {
 // TestManifest starts with the last manifest that was not generated from the chart.
 func TestManifest(t *testing.T) {
 	c := newCluster(t)
-	const small = ` | sed -E 's/image: codis$/&:test/; s/(cpu"?: ?)"1"(, ?"?memory"?: ?"?)2Gi/\1"50m"\264Mi/' | k apply -f - `
+	const small = ` | sed -E 's/image: codis(:.*)?$/image: codis:test/; s/(cpu"?: ?)"1"(, ?"?memory"?: ?"?)2Gi/\1"50m"\264Mi/' | k apply -f - `
 	const apply = "cat admin/package/kubernetes.yaml" + small
 	c.sh(fmt.Sprintf("k create secret generic codis --from-literal=secret=%s --from-literal=password=%s --from-literal=admin-password=%s", rand.Text(), rand.Text(), rand.Text()))
 	c.sh("git show 76d12701:admin/package/kubernetes.yaml" + small)

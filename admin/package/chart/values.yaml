@@ -1,6 +1,6 @@
 # The guide is admin/docs/kubernetes.md, or: codis docs kubernetes
 
-# Build the image from admin/package/Containerfile.
+# Build the image from admin/package/Containerfile. Without a tag or digest, the tag is the chart's appVersion.
 image: codis
 imagePullSecrets: []
 

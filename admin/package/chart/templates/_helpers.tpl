@@ -27,7 +27,7 @@ securityContext:
 
 {{- /* The fields that all containers share. The list of variables comes last, so that the caller can extend it. */}}
 {{- define "codis.container" -}}
-image: {{ .Values.image }}
+image: {{ .Values.image }}{{ if not (contains ":" (base .Values.image)) }}:{{ .Chart.AppVersion }}{{ end }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
