@@ -31,6 +31,12 @@ init_pid() {
 	outer=$(cat "$state/outer.pid" 2>/dev/null) && grep -qsF "$here/boot.sh" "/proc/$outer/cmdline" && pgrep -P "$outer"
 }
 
+# cgroup prints the cluster's cgroup for a controller. It is below the caller's cgroup, so that the caller's limits still apply.
+cgroup() {
+	local name=${1#unified}
+	echo "/sys/fs/cgroup/$1$(sed -nE "s/^[0-9]+:([^:]*[,=])?$name(,[^:]*)?://p" "$state/cgroups")/codis-kube"
+}
+
 inside() {
 	nsenter -t "$(init_pid)" -n -m -p -u -i --wdns="$REPO" env -i KUBE_DIR="$KUBE_DIR" HOME="$state" KUBECONFIG="$state/kubeconfig" \
 		PATH="$KUBE_DIR/env/bin:$state/sbin:$KUBE_DIR/root/usr/bin:$KUBE_DIR/root/usr/sbin:$PATH" "$@"
@@ -43,12 +49,13 @@ up() {
 	unshare -m "$here/image.sh"
 	rm -rf "$state"
 	mkdir -p "$state"/{log,varlib,varlog,cni,pv,sbin}
+	cat /proc/self/cgroup >"$state/cgroups"
 	(
-		for c in $controllers; do mkdir -p "/sys/fs/cgroup/$c/codis-kube"; done
-		for f in cpus mems; do cat "/sys/fs/cgroup/cpuset/cpuset.$f" >"/sys/fs/cgroup/cpuset/codis-kube/cpuset.$f"; done
-		echo 8G >/sys/fs/cgroup/memory/codis-kube/memory.limit_in_bytes
-		echo 4096 >/sys/fs/cgroup/cpu/codis-kube/cpu.shares
-		for c in $controllers; do echo $BASHPID >"/sys/fs/cgroup/$c/codis-kube/cgroup.procs"; done
+		for c in $controllers; do mkdir -p "$(cgroup "$c")"; done
+		for f in cpus mems; do cat "$(cgroup cpuset)/../cpuset.$f" >"$(cgroup cpuset)/cpuset.$f"; done
+		echo 8G >"$(cgroup memory)/memory.limit_in_bytes"
+		echo 4096 >"$(cgroup cpu)/cpu.shares"
+		for c in $controllers; do echo $BASHPID >"$(cgroup "$c")/cgroup.procs"; done
 		echo $BASHPID >"$state/outer.pid"
 		exec env -i PATH="$PATH" HOME="$state" KUBE_DIR="$KUBE_DIR" CONTROLLERS="$controllers" \
 			setsid unshare -n -m -p -u -i -C -f --kill-child --mount-proc --propagation private "$here/boot.sh"
@@ -66,13 +73,14 @@ up() {
 
 down() {
 	local pid
+	[ -e "$state/cgroups" ] || return 0
 	if pid=$(init_pid); then kill -9 "$pid"; fi # this ends every process in the namespace
 	for _ in $(seq 30); do
 		init_pid >/dev/null || break
 		sleep 1
 	done
 	for c in $controllers; do
-		[ ! -d "/sys/fs/cgroup/$c/codis-kube" ] || find "/sys/fs/cgroup/$c/codis-kube" -depth -type d -exec rmdir {} +
+		[ ! -d "$(cgroup "$c")" ] || find "$(cgroup "$c")" -depth -type d -exec rmdir {} +
 	done
 }
 
