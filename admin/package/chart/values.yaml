@@ -1,5 +1,9 @@
 # The guide is admin/docs/kubernetes.md, or: codis docs kubernetes
 
+# Name of the Service, and prefix of the other objects. By default, the release's name, or RELEASE-codis if this chart is a dependency.
+# Do not rename a running cluster: that replaces it with an empty one.
+fullnameOverride: ""
+
 # Build the image from admin/package/Containerfile. Without a tag or digest, the tag is the chart's appVersion.
 image: codis
 imagePullSecrets: []
@@ -23,6 +27,7 @@ resources:
 # The volume of each pod. Kubernetes does not allow changing these values later.
 storage:
   size: 10Gi
+  # An empty name selects the default StorageClass, and "-" selects volumes without a class. The same applies to backup.className.
   className: ""
 
 backup:
@@ -52,7 +57,7 @@ podAnnotations: {}
 extraEnv: []
 
 tls:
-  # Name of a Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. The certificate must cover RELEASE.NAMESPACE.svc.
+  # Name of a Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. The certificate must cover SERVICE.NAMESPACE.svc.
   # Set it when you install: it requires TLS for clients, the dashboard and the servers.
   secretName: ""
 

@@ -1,10 +1,21 @@
-{{- define "codis.secret" }}{{ .Values.existingSecret | default .Release.Name }}{{ end }}
+{{- define "codis.secret" }}{{ .Values.existingSecret | default .Values.fullnameOverride }}{{ end }}
 
 {{- /* The domain of the pods' names. Kubernetes expands $(NAMESPACE), so that kubernetes.yaml works in any namespace. */}}
-{{- define "codis.domain" }}{{ .Release.Name }}-nodes.$(NAMESPACE).svc{{ end }}
+{{- define "codis.domain" }}{{ .Values.fullnameOverride }}-nodes.$(NAMESPACE).svc{{ end }}
 
 {{- define "codis.firstNodes" }}
-{{- range $i := until 3 }}{{ if $i }},{{ end }}{{ $.Release.Name }}-{{ $i }}.{{ include "codis.domain" $ }}:19000{{ end }}
+{{- range $i := until 3 }}{{ if $i }},{{ end }}{{ $.Values.fullnameOverride }}-{{ $i }}.{{ include "codis.domain" $ }}:19000{{ end }}
+{{- end }}
+
+{{- /*
+codis.upgradeAdds returns "true" during an upgrade if the object with this .kind and .name does not exist yet, as when a parent chart enables
+this one. Under helm template every lookup is empty, so it also looks up Helm's record of the previous revision.
+*/}}
+{{- define "codis.upgradeAdds" }}
+{{- $r := .root.Release }}
+{{- if and $r.IsUpgrade (not (lookup "v1" .kind $r.Namespace .name)) }}
+{{- if lookup "v1" "Secret" $r.Namespace (printf "sh.helm.release.v1.%s.v%d" $r.Name (sub $r.Revision 1)) }}true{{ end }}
+{{- end }}
 {{- end }}
 
 {{- /* The fields that all pods share. */}}
@@ -39,7 +50,7 @@ env:
   - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
   {{- if .Values.tls.secretName }}
   - {name: CODIS_TLS, value: "true"}
-  - {name: CODIS_SNI, value: "{{ .Release.Name }}.$(NAMESPACE).svc"}
+  - {name: CODIS_SNI, value: "{{ .Values.fullnameOverride }}.$(NAMESPACE).svc"}
   - {name: CODIS_TLS_CA_CERT_FILE, value: /tls/ca.crt}
   - {name: CODIS_TLS_CERT_FILE, value: /tls/tls.crt}
   - {name: CODIS_TLS_KEY_FILE, value: /tls/tls.key}
@@ -48,7 +59,7 @@ env:
 
 {{- define "codis.admin" -}}
 - {name: CODIS_USER, value: admin}
-- {name: CODIS_PASSWORD, valueFrom: {secretKeyRef: {name: {{ include "codis.secret" . }}, key: admin-password}}}
+- {name: CODIS_PASSWORD, valueFrom: {secretKeyRef: {name: {{ include "codis.secret" . | toYaml }}, key: admin-password}}}
 {{- end }}
 
 {{- define "codis.mounts" -}}
@@ -61,7 +72,7 @@ env:
 {{- define "codis.volumes" -}}
 - {name: tmp, emptyDir: {}}
 {{- with .Values.tls.secretName }}
-- {name: tls, secret: {secretName: {{ . }}, defaultMode: 288}} # 0440
+- {name: tls, secret: {secretName: {{ toYaml . }}, defaultMode: 288}} # 0440
 {{- end }}
 {{- end }}
 
@@ -69,7 +80,7 @@ env:
 {{- define "codis.job" -}}
 {{- $ := .root -}}
 metadata:
-  labels: {app: {{ $.Release.Name }}-job}
+  labels: {app: {{ $.Values.fullnameOverride }}-job}
 spec:
   restartPolicy: Never
   {{- include "codis.pod" $ | nindent 2 }}
@@ -90,6 +101,6 @@ spec:
     {{- include "codis.volumes" $ | nindent 4 }}
     {{- if .backups }}
     - name: backups
-      persistentVolumeClaim: {claimName: {{ $.Values.backup.existingClaim | default (print $.Release.Name "-backups") }}}
+      persistentVolumeClaim: {claimName: {{ $.Values.backup.existingClaim | default (print $.Values.fullnameOverride "-backups") | toYaml }}}
     {{- end }}
 {{- end }}

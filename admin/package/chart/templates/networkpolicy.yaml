@@ -1,9 +1,11 @@
+{{- include "codis.complete" . }}
+{{- $name := .Values.fullnameOverride }}
 {{- if .Values.networkPolicy.enabled }}
-{{- $own := printf "{matchExpressions: [{key: app, operator: In, values: [%s, %[1]s-guard, %[1]s-job]}]}" .Release.Name }}
+{{- $own := printf "{matchExpressions: [{key: app, operator: In, values: [%q, %[1]s-guard, %[1]s-job]}]}" $name }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ toYaml $name }}
 spec:
   podSelector: {{ $own }}
   policyTypes: [Ingress]

@@ -1,20 +1,21 @@
-{{- $name := .Release.Name }}
-{{- $secret := include "codis.secret" . }}
+{{- include "codis.complete" . }}
+{{- $name := .Values.fullnameOverride }}
+{{- $secret := include "codis.secret" . | toYaml }}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.secretName) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
+  name: {{ toYaml $name }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.nodes }}
   minReadySeconds: 30 # lets replicas catch up before a rolling update takes the next pod out of the Service
   podManagementPolicy: Parallel # after an outage no node is ready until there is a quorum
   selector:
-    matchLabels: {app: {{ $name }}}
+    matchLabels: {app: {{ toYaml $name }}}
   template:
     metadata:
-      labels: {app: {{ $name }}}
+      labels: {app: {{ toYaml $name }}}
       {{- with .Values.podAnnotations }}
       annotations: {{ toJson . }}
       {{- end }}
@@ -28,13 +29,13 @@ spec:
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels: {app: {{ $name }}}
+                  matchLabels: {app: {{ toYaml $name }}}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: {{ .Values.zoneSpread }}
           labelSelector:
-            matchLabels: {app: {{ $name }}}
+            matchLabels: {app: {{ toYaml $name }}}
       containers:
         - name: codis
           command: [tini, --, sh, -c]
@@ -111,7 +112,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
-        storageClassName: {{ . }}
+        storageClassName: {{ ternary "" . (eq . "-") | toYaml }}
         {{- end }}
         resources:
           requests: {storage: {{ .Values.storage.size }}}

@@ -1,9 +1,11 @@
+{{- include "codis.complete" . }}
+{{- $name := .Values.fullnameOverride -}}
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ toYaml $name }}
 spec:
-  selector: {app: {{ .Release.Name }}}
+  selector: {app: {{ toYaml $name }}}
   ports:
     - {name: redis, port: 6379, targetPort: redis}
 ---
@@ -11,11 +13,11 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-nodes
+  name: {{ $name }}-nodes
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app: {{ .Release.Name }}}
+  selector: {app: {{ toYaml $name }}}
   ports:
     - {name: redis, port: 19000}
     - {name: peer, port: 29000}
