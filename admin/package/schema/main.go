@@ -46,6 +46,9 @@ func check(path string) error {
 		if err != nil {
 			return err
 		}
+		if content, err := yaml.ToJSON(text); err == nil && string(content) == "null" {
+			continue // like kubectl, skip a document that has only comments
+		}
 		_, kind, err := decoder.Decode(text, nil, nil)
 		if err != nil {
 			return fmt.Errorf("%s: %w", path, err)
