@@ -115,12 +115,12 @@ func (r *runner) runWithFallbacks(j job) ([]test, error) {
 	for _, t := range skipped(tests) {
 		j.names = append(j.names, t.Name)
 	}
-	if err != nil || j.names == nil || len(j.fallbacks) == 0 {
+	if j.names == nil || len(j.fallbacks) == 0 {
 		return tests, err
 	}
 	j.server, j.fallbacks = j.fallbacks[0], j.fallbacks[1:]
-	more, err := r.runWithFallbacks(j)
-	return append(slices.DeleteFunc(tests, test.isSkipped), more...), err
+	more, later := r.runWithFallbacks(j)
+	return append(slices.DeleteFunc(tests, test.isSkipped), more...), errors.Join(err, later)
 }
 
 // run runs a job once. It prints one line, and the output of any test that failed.

@@ -5,7 +5,8 @@ import "testing"
 // The selectors tell testdata/runner when and how to run a test. Call them first in the test, and Long last among them, because it
 // does not return under -short.
 
-// Long leaves a test to make test-all. Use it if the test takes more than a few seconds, or needs a program other than Redis.
+// Long leaves a test to make test-all. Use it if the test takes more than a second or two of CPU time, waits long,
+// or needs a program other than Redis.
 func Long(tb testing.TB) {
 	if tb.Helper(); testing.Short() {
 		tb.Skip("a long test")
@@ -19,8 +20,8 @@ func Deadlines(tb testing.TB) {
 	Long(tb)
 }
 
-// EveryServer makes make test-all run a test on each server version, instead of on one.
+// EveryServer tells make test-all to run a test on each server version, instead of on one.
 func EveryServer(tb testing.TB) { tb.Attr("every-server", "true") }
 
-// Race makes make test-all repeat a test with the race detector. Use it where goroutines share much state.
+// Race tells make test-all to repeat a test with the race detector. Use it where goroutines share much state.
 func Race(tb testing.TB) { tb.Attr("race", "true") }
