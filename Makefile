@@ -63,7 +63,7 @@ demo: build ## Run three nodes and two master-replica groups in the foreground
 	./bin/codis demo $(ARGS)
 
 test: deps ## Run all but the long tests. With PACKAGES, run go test instead: PACKAGES=./router ARGS="-run TestAuth"
-	$(if $(filter file,$(origin PACKAGES)),go run ./testdata/runner,go test -timeout 15m) $(ARGS) $(PACKAGES)
+	@$(if $(filter file,$(origin PACKAGES)),go run ./testdata/runner,go test -timeout 15m) $(ARGS) $(PACKAGES)
 
 test-all: test-long race-cluster sim ## Run every test
 
@@ -124,7 +124,7 @@ lint: ## Run gofmt, go vet and staticcheck
 	go vet -tags mutants $(PACKAGES) ./testdata/sim ./testdata/kubernetes
 	$(STATICCHECK) -tags mutants $(PACKAGES) ./testdata/sim ./testdata/kubernetes
 
-lint-scripts: ## Run shellcheck, ruff, ESLint, tsc --checkJs and helm lint (needs npm, and micromamba or both ruff and Helm)
+lint-scripts: ## Run shellcheck, ruff, ESLint, tsc --checkJs, actionlint and helm lint (needs npm and micromamba)
 	testdata/tools.sh bin/tools shellcheck
 	.ci/lint/run.sh
 	.ci/lint/chart.sh

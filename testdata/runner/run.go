@@ -32,6 +32,7 @@ type runner struct {
 // runAll builds and runs the jobs, and returns the results of their tests.
 func (r *runner) runAll(jobs []job) (tests []test, err error) {
 	start := time.Now()
+	fmt.Fprintln(r.out, "building the tests")
 	if err := r.build(jobs); err != nil {
 		return nil, err
 	}

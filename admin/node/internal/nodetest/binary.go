@@ -81,7 +81,8 @@ func MutantBinary(tb testing.TB, name string, mutants []resptest.Mutant) string 
 	return path
 }
 
-// ReleasedBinary returns the path of a codis binary that is built from a commit and reports the given version.
+// ReleasedBinary returns the path of a codis binary that is built from a commit and reports the given version. It is not
+// optimized, because compiling takes longer than the tests that run it.
 func ReleasedBinary(tb testing.TB, commit, version string) string {
 	tb.Helper()
 	resptest.Long(tb)
@@ -92,7 +93,7 @@ func ReleasedBinary(tb testing.TB, commit, version string) string {
 		source=$(mktemp -d)
 		trap 'rm -rf "$source"' EXIT
 		git archive %s | tar -x -C "$source"
-		go build -C "$source" -ldflags "-s -X main.version=%s" -o "$OUT.new" .
+		go build -C "$source" -gcflags "codis/...=-N -l -dwarf=false" -ldflags "-s -X main.version=%s" -o "$OUT.new" .
 		mv "$OUT.new" "$OUT"`, commit, version))
 	Must(tb, err)
 	return path
