@@ -5,8 +5,6 @@ import (
 	"reflect"
 	"strings"
 	"testing"
-
-	"codis/router/resp/resptest"
 )
 
 // bodies returns one value of each Body type, with every field set.
@@ -130,7 +128,9 @@ func TestDecodeRefuses(t *testing.T) {
 // FuzzApply checks that applying any decodable command preserves the invariants, does not modify the input state, and yields a
 // state that can be encoded and decoded.
 func FuzzApply(f *testing.F) {
-	resptest.Long(f)
+	if testing.Short() {
+		f.Skip("a long test")
+	}
 	for _, body := range bodies() {
 		data, err := Command{RequestID: "r", Body: body}.Encode()
 		if err != nil {

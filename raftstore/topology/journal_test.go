@@ -7,13 +7,13 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"codis/router/resp/resptest"
 )
 
 // TestAtReturnsEveryFormerOwner compares State.At with the states that a random walk went through.
 func TestAtReturnsEveryFormerOwner(t *testing.T) {
-	resptest.Long(t)
+	if testing.Short() {
+		t.Skip("a long test")
+	}
 	t.Parallel()
 	changes := 0
 	for seed := range uint64(20) {
@@ -39,7 +39,9 @@ func TestAtReturnsEveryFormerOwner(t *testing.T) {
 }
 
 func TestPastIsBoundedAndNeverWrong(t *testing.T) {
-	resptest.Long(t)
+	if testing.Short() {
+		t.Skip("a long test")
+	}
 	t.Parallel()
 	for _, interval := range []int64{1, time.Hour.Milliseconds()} {
 		s, changes := new(*initialised(t)), int64(maxPast)
