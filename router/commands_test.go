@@ -61,6 +61,9 @@ func (p *pair) runCommands() {
 			mark, line = line[0], line[1:]
 		}
 		args := splitLine(t, line)
+		if v := resptest.ServerVersion(t); line == "nosuch" && v.Product == "Redis" && v.AtLeast(8, 0) {
+			mark = '?' // its message omits an empty list of arguments
+		}
 		if mark == 0 {
 			p.same(args...)
 			continue

@@ -3,6 +3,7 @@ package router
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -62,13 +63,18 @@ func TestTrackingMatchesRedis(t *testing.T) {
 		"CLIENT TRACKING OFF", "CLIENT TRACKING ON NOLOOP", "GET {a}t", "SET {a}t 1", "GET {a}t", "other-client SET {a}t 2", "invalidation",
 		"GET {a}t", "MULTI", "INCR {a}t", "GET {a}t", "EXEC", "SETNX {a}t 0", "other-client SET {a}t 4", "invalidation",
 		"GET {a}t", "CLIENT TRACKING ON", "SET {a}t 5", "invalidation",
-		"GET {a}r", "FLUSHALL", "invalidation", "RESET", "CLIENT TRACKINGINFO",
+		"GET {a}r", "FLUSHALL", "RESET", "CLIENT TRACKINGINFO",
 	} {
 		args := strings.Fields(line)
 		switch args[0] {
 		case "other-client":
 			for _, w := range writers {
 				w.do(args[1:]...)
+			}
+		case "FLUSHALL":
+			got, want := []string{p.routed.do(args...), p.routed.read()}, []string{p.plain.do(args...), p.plain.read()}
+			if slices.Sort(want); !slices.Equal(got, want) { // Redis 8 sends the invalidation before the reply
+				t.Errorf("FLUSHALL:\nrouted %q\nplain  %q", got, want)
 			}
 		case "invalidation":
 			if got, want := p.routed.read(), p.plain.read(); got != want {

@@ -324,6 +324,7 @@ func TestReplace(t *testing.T) {
 }
 
 func TestLoadingReplicaIsNotPromoted(t *testing.T) {
+	resptest.Long(t)
 	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	loads := []string{"--key-load-delay", "150000", "--loading-process-events-interval-bytes", "1024", "--rdbcompression", "no", "--replica-priority", "1"}

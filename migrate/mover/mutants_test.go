@@ -13,6 +13,7 @@ import (
 
 // TestMutants checks that each scenario passes with the real mover and fails once its rule from SAFETY.md is broken.
 func TestMutants(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	for name, m := range map[string]struct {
 		mutate   func(t *trial, m *Mover)

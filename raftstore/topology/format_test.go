@@ -59,6 +59,9 @@ func vocabulary() []string {
 // TestFormatVocabulary checks that every command, field and setting missing from an older format requires a newer one. Otherwise
 // older nodes in the cluster would stop at an entry that they cannot read.
 func TestFormatVocabulary(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a long test")
+	}
 	if *updateFormat {
 		path := formatFile(StateFormat)
 		if err := os.WriteFile(path, []byte(strings.Join(vocabulary(), "\n")+"\n"), 0o600); err != nil {

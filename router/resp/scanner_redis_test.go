@@ -37,7 +37,7 @@ func firstReplyLine(t *testing.T, addr, in string) string {
 
 // TestScannerErrorsMatchRedis checks that invalid requests get exactly Redis's error messages.
 func TestScannerErrorsMatchRedis(t *testing.T) {
-	resptest.NeedsRedis(t) // Valkey 9 accepts text directly after a closing quote
+	resptest.Reference(t) // newer servers accept some of these inputs, or wait for more
 	open := resptest.StartRedis(t)
 	closed := resptest.StartRedis(t, "--requirepass", "x")
 	digits := strings.Repeat("1", 70_000)

@@ -21,7 +21,7 @@ func main() {
 	r := &runner{out: os.Stdout, root: ".", id: rand.Text()}
 	rest := flag.Bool("rest", false, "run the tests that the first stage left, instead of the first stage")
 	servers := flag.String("servers", "", "directories with other versions of redis-server, separated by colons, for -rest")
-	flag.IntVar(&r.processes, "p", runtime.NumCPU()+1, "number of test processes at a time")
+	flag.IntVar(&r.processes, "p", runtime.NumCPU()+1, "number of test processes at a time; the first stage runs two more")
 	flag.Parse()
 	r.servers = []string{""}
 	for _, dir := range filepath.SplitList(*servers) {
@@ -59,7 +59,7 @@ func (r *runner) firstStage(patterns []string) error {
 		_, dir, _ := strings.Cut(path, "/")
 		jobs = append(jobs, job{dir: "./" + dir})
 	}
-	tests, err := r.runAll(jobs)
+	tests, err := r.runAll(jobs, r.processes+2) // short tests mostly wait
 	if tests == nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func (r *runner) secondStage() error {
 	if err := json.Unmarshal(text, &tests); err != nil {
 		return err
 	}
-	tests, err = r.runAll(plan(tests, r.servers))
+	tests, err = r.runAll(plan(tests, r.servers), r.processes)
 	for _, t := range skipped(tests) {
 		fmt.Fprintf(r.out, "skipped on every server: %s %s\n%s", t.Dir, t.Name, t.output)
 		if r.strict {

@@ -30,7 +30,7 @@ type runner struct {
 }
 
 // runAll builds and runs the jobs, and returns the results of their tests.
-func (r *runner) runAll(jobs []job) (tests []test, err error) {
+func (r *runner) runAll(jobs []job, processes int) (tests []test, err error) {
 	start := time.Now()
 	fmt.Fprintln(r.out, "building the tests")
 	if err := r.build(jobs); err != nil {
@@ -41,7 +41,7 @@ func (r *runner) runAll(jobs []job) (tests []test, err error) {
 	var mu sync.Mutex
 	var running sync.WaitGroup
 	for _, alone := range []bool{true, false} {
-		slots := make(chan struct{}, r.processes)
+		slots := make(chan struct{}, processes)
 		if alone {
 			slots = make(chan struct{}, 1)
 		}

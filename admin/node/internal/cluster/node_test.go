@@ -22,6 +22,7 @@ import (
 )
 
 func TestTopologySurvivesRestarts(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	master, replica, other := resptest.StartRedis(t), resptest.StartRedis(t), resptest.StartRedis(t)
 	c := nodetest.NewCluster(t, 3, []string{master.Addr, replica.Addr}, []string{other.Addr})
