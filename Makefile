@@ -65,7 +65,7 @@ package-test: ## Test the committed version's packages in a Debian chroot and un
 	admin/package/test.sh
 
 .PHONY: kube-test
-kube-test: build ## Test the Helm chart and the manifest on a real kubelet (needs root, Debian, micromamba and cgroup v1): ARGS="-test.run Resize"
+kube-test: build object-store ## Test the Helm chart and the manifest on a real kubelet (needs root, Debian, micromamba and cgroup v1): ARGS="-test.run Resize"
 	testdata/tools.sh bin/tools prometheus promtool
 	go test -c -o bin/kube.test ./testdata/kubernetes
 	testdata/kubernetes/cluster.sh test bin/kube.test -test.v -test.timeout 1h $(ARGS)

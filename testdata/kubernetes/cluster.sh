@@ -39,7 +39,7 @@ cgroup() {
 
 inside() {
 	nsenter -t "$(init_pid)" -n -m -p -u -i --wdns="$REPO" env -i KUBE_DIR="$KUBE_DIR" HOME="$state" KUBECONFIG="$state/kubeconfig" \
-		PATH="$KUBE_DIR/env/bin:$state/sbin:$KUBE_DIR/root/usr/bin:$KUBE_DIR/root/usr/sbin:$PATH" "$@"
+		CODIS_TEST_SERVERS="${CODIS_TEST_SERVERS:-$REPO/bin/servers}" PATH="$KUBE_DIR/env/bin:$state/sbin:$KUBE_DIR/root/usr/bin:$KUBE_DIR/root/usr/sbin:$PATH" "$@"
 }
 
 up() {

@@ -151,11 +151,11 @@ func TestRecovery(t *testing.T) {
 // TestOptions enables TLS, an existing Secret and the monitoring objects. The network plugin here does not enforce the NetworkPolicy.
 func TestOptions(t *testing.T) {
 	c := newCluster(t)
-	dir := t.TempDir()
+	dir, longest := t.TempDir(), strings.Repeat("n", 52)
 	c.sh("cd " + dir + `
 new="openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
 $new -subj /CN=ca -keyout ca.key -out ca.crt
-$new -subj /CN=codis -keyout tls.key -out tls.crt -CA ca.crt -CAkey ca.key -addext subjectAltName=DNS:codis.$NS.svc -addext basicConstraints=CA:FALSE
+$new -subj /CN=codis -keyout tls.key -out tls.crt -CA ca.crt -CAkey ca.key -addext subjectAltName=DNS:codis.$NS.svc,DNS:` + longest + `.$NS.svc -addext basicConstraints=CA:FALSE
 k create secret generic tls --from-file=ca.crt --from-file=tls.crt --from-file=tls.key
 k create secret generic mine --from-literal=secret=$(openssl rand -hex 24) --from-literal=password=for-clients --from-literal=admin-password=for-admins
 for kind in PodMonitor PrometheusRule; do kubectl apply -f - <<<"{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: ${kind,,}s.monitoring.coreos.com},
@@ -188,4 +188,10 @@ kubectl wait --for condition=Established crd --all`)
 	c.await(time.Minute, fmt.Sprintf(query, "count(changes(process_start_time_seconds[1h]) > 0)", 1))
 	c.sh(fmt.Sprintf(query, "count(last_over_time(codis_build_info[1h]))", 3))
 	c.sh(client + "--tls --cacert /tls/ca.crt GET a | grep -x b")
+	c.sh("! k get secret codis")
+
+	// Restore over TLS, into a release with the longest name that the chart keeps.
+	c.sh("helm -n $NS uninstall codis; h " + longest + " --set tls.secretName=tls,existingSecret=mine,groups=0,backup.existingClaim=codis-backups")
+	c.job(c.sh("k get cronjobs -o name | grep -oP '(?<=/).*(?=-run$)'"), "restore", "codis restore /backups/codis-*")
+	c.sh("k exec " + longest + "-0 -- valkey-cli -e --no-auth-warning -h " + longest + " -a for-clients --tls --cacert /tls/ca.crt GET a | grep -x b")
 }
