@@ -130,7 +130,7 @@ run coredns -conf Corefile
 {
 	echo '{apiVersion: storage.k8s.io/v1, kind: StorageClass, provisioner: kubernetes.io/no-provisioner, volumeBindingMode: WaitForFirstConsumer,
   metadata: {name: local, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}}'
-	for i in $(seq 40); do
+	for i in $(seq 80); do # volumes are not reused, and a test takes up to seven
 		install -d -m 700 "pv/$i/lost+found"
 		echo "---
 {apiVersion: v1, kind: PersistentVolume, metadata: {name: pv-$i}, spec: {storageClassName: local, capacity: {storage: 10Gi}, accessModes: [ReadWriteOnce],
