@@ -19,7 +19,7 @@ func TestBucket(t *testing.T) {
 	c := newCluster(t)
 	values := " --set backup.to=s3://vault/codis,backup.secretName=s3,backup.endpoint=" + c.startMinIO()
 	c.sh("h codis --set-json '" + `extraEnv=[{"name": "AWS_EC2_METADATA_DISABLED", "value": "true"}]'`) // these pods have no credentials yet
-	c.sh("k exec codis-0 -- test -s /etc/ssl/certs/ca-certificates.crt") // Amazon S3 needs the public CAs
+	c.sh("k exec codis-0 -- test -s /etc/ssl/certs/ca-certificates.crt")                                // Amazon S3 needs the public CAs
 	c.step("write", func() { c.settle(3, 3) })
 
 	c.sh("h codis --wait" + values)
