@@ -12,7 +12,9 @@ import (
 )
 
 func TestSearchModuleWarns(t *testing.T) {
-	resptest.Reference(t)
+	resptest.EveryServer(t)
+	resptest.Long(t)
+	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	c := newCluster(t, layout{groups: 2, args: []string{"--loadmodule", resptest.SearchModule(t)}})
 	c.assign(1)

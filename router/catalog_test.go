@@ -11,7 +11,9 @@ import (
 
 // TestModuleCommands loads a module into running servers, and compares replies with a single server's.
 func TestModuleCommands(t *testing.T) {
-	resptest.Reference(t)
+	resptest.EveryServer(t)
+	resptest.Long(t)
+	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	var servers [3]*resptest.Server
 	for i := range servers {

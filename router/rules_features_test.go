@@ -66,7 +66,9 @@ func TestRulesHotKeys(t *testing.T) {
 }
 
 func TestSearchOnOneGroup(t *testing.T) {
-	resptest.Reference(t)
+	resptest.EveryServer(t)
+	resptest.Long(t)
+	resptest.Needs(t, 7, 0)
 	t.Parallel()
 	state := newState(t, resptest.StartRedis(t, "--loadmodule", resptest.SearchModule(t)).Addr)
 	r := newRouter(t, Config{}, state)

@@ -247,7 +247,7 @@ func (s fullSync) String() string {
 	return fmt.Sprintf("a full synchronization from %s to %s (%s)", s.from.Format(clock), s.to.Format(clock), s.log)
 }
 
-var syncEvent = regexp.MustCompile(`(?m)^\d+:\w (\d+ \w+ \d+ [\d:.]+) . (?:(?:Rec|C)onnecting to (?:MASTER|PRIMARY) \S+:(\d+)|(Full resync from)|.* sync: Loading DB in memory)`)
+var syncEvent = regexp.MustCompile(`(?m)^\d+:\w (\d+ \w+ \d+ [\d:.]+) . (?:(?:Rec|C)onnecting to (?:MASTER|PRIMARY) \S+:(\d+)|(Full resync from|PSYNC is not possible)|.* sync: Loading DB in memory)`)
 
 // fullSyncs returns the transfers so far, in the order of their start.
 func (t *twoSites) fullSyncs() (all []fullSync) {

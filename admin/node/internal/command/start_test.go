@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -57,7 +58,7 @@ func TestVersionFromBuildInfo(t *testing.T) {
 		t.Fatalf("go build: %v: %s", err, out)
 	}
 	out, err := exec.CommandContext(t.Context(), path, "version").CombinedOutput()
-	if args := strings.Fields(string(out)); err != nil || len(args) != 4 || !strings.HasPrefix(args[1], "v") && !strings.HasPrefix(args[1], "devel") {
+	if args := strings.Fields(string(out)); err != nil || len(args) != 4 || !regexp.MustCompile(`^\d+\.\d+\.\d+(\+\d{14}\.[0-9a-f]{8}(\.dirty)?)?$`).MatchString(args[1]) {
 		t.Errorf("got %q, %v, want a version in it", out, err)
 	}
 }
