@@ -105,7 +105,7 @@ func (pr *proposer) withLeader(ctx context.Context, try func(leader string) erro
 			return final.error
 		case isCode(err, codeUnknown):
 			return err
-		case ctx.Err() == nil || errors.Is(last, ErrNoLeader):
+		case !period.Expired(ctx) || errors.Is(last, ErrNoLeader):
 			last = err // after ctx has ended, keep the earlier, more specific error
 		}
 		select {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"codis/raftstore/peer"
+	"codis/raftstore/period"
 	"codis/raftstore/topology"
 )
 
@@ -33,7 +34,7 @@ func (jn *joiner) redeem(ctx context.Context) error {
 		if final(err) {
 			return err
 		}
-		if why == nil || ctx.Err() == nil { // a timeout is less informative than the previous error
+		if why == nil || !period.Expired(ctx) { // a timeout is less informative than the previous error
 			why = err
 		}
 		select { // the token may not have replicated to those nodes yet

@@ -1,6 +1,7 @@
 package period
 
 import (
+	"context"
 	"testing"
 	"time"
 )
@@ -19,5 +20,16 @@ func TestBackoffDoublesUpToMax(t *testing.T) {
 		if got := b.Next(); got != want {
 			t.Errorf("delay %d: got %v, want %v", i, got, want)
 		}
+	}
+}
+
+// lateTimer is a context whose deadline has passed, but whose timer has not yet fired.
+type lateTimer struct{ context.Context }
+
+func (lateTimer) Deadline() (time.Time, bool) { return time.Now(), true }
+
+func TestExpiredDoesNotWaitForTheTimer(t *testing.T) {
+	if live, late := Expired(t.Context()), Expired(lateTimer{t.Context()}); live || !late {
+		t.Errorf("got %v without a deadline and %v after it, want false and true", live, late)
 	}
 }

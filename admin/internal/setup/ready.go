@@ -12,6 +12,7 @@ import (
 
 	"codis/admin"
 	"codis/admin/config"
+	"codis/raftstore/period"
 	"codis/router/resp"
 	"codis/router/secure"
 )
@@ -65,7 +66,7 @@ func (m *machine) start(ctx context.Context) (Result, error) {
 	for {
 		if err := m.check(ctx, cfg, &result); err == nil {
 			return result, nil
-		} else if ctx.Err() == nil || waiting == nil {
+		} else if !period.Expired(ctx) || waiting == nil {
 			waiting = err
 		}
 		select {
