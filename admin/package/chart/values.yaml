@@ -52,6 +52,7 @@ nodeSelector: {}
 tolerations: []
 # Name of an existing ServiceAccount for all pods, such as one with a role for backup.to.
 serviceAccountName: ""
+# Annotations for the nodes' pods, but not for the pods of jobs.
 podAnnotations: {}
 # More node options, such as {name: CODIS_LOG_FORMAT, value: json}.
 extraEnv: []

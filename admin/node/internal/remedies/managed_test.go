@@ -249,7 +249,7 @@ func writesOverflowEachSync(t *testing.T) *operator {
 	s.Run("server config set replica-output-buffer-limit 1mb")
 	master := nodetest.Attached(s.Settled().Machines...)[0].Addr
 	s.Direct(master, "CONFIG", "SET", "rdb-key-save-delay", "5000")
-	value := strings.Repeat("x", 100_000)
+	value := strings.Repeat("x", 400_000) // Redis 8 sends writes during the snapshot, so they must also fill the socket buffers
 	nodetest.StartLoad(t, ledger.Load{Clients: 1, Interval: 20 * time.Millisecond, Command: func(int, int) []string { return []string{"SET", "big", value} }}, o.addr)
 	o.admin("CODIS.SCALE REPLICAS 1")
 	syncs := func() int64 { return resp.ParseInfo(s.Direct(master, "INFO", "stats").Text()).Int("sync_full") }
