@@ -54,7 +54,7 @@ func TestStopDelivers(t *testing.T) {
 		defer cancel()
 		stopped <- r.Stop(ctx)
 	}()
-	resptest.WaitFor(t, "the port is closed", func() bool { return !connects(r.Addr()) })
+	awaitClosed(t, r.Addr())
 	if ok, why := r.Ready(); ok || why == "" {
 		t.Errorf("Ready: %v, %q", ok, why)
 	}
@@ -79,13 +79,17 @@ func TestStopDelivers(t *testing.T) {
 	}
 }
 
-func connects(addr string) bool {
-	conn, err := net.Dial("tcp", addr)
-	if err != nil {
-		return false
-	}
-	_ = conn.Close()
-	return true
+// awaitClosed waits until a port refuses connections. A server that another test is starting holds a copy of a closed listener
+// between its fork and exec.
+func awaitClosed(t *testing.T, addr string) {
+	t.Helper()
+	resptest.WaitFor(t, "the port to close", func() bool {
+		conn, err := net.Dial("tcp", addr)
+		if err == nil {
+			_ = conn.Close()
+		}
+		return err != nil
+	})
 }
 
 // TestStopIsBounded checks that hung servers, stalled readers and pending admin commands cannot block Stop.
@@ -144,9 +148,7 @@ func TestDrain(t *testing.T) {
 	if ok, why := r.Ready(); ok || !strings.Contains(why, "shutting down") {
 		t.Errorf("Ready: %v, %q", ok, why)
 	}
-	if connects(r.Addr()) {
-		t.Error("a new client was let in")
-	}
+	awaitClosed(t, r.Addr())
 	waiting.send("PING\r\nEXISTS " + key + "\r\n")
 	servers[0].Continue(t)
 	for _, want := range []string{"$1\r\nv\r\n", drainingText, ":1\r\n"} {
@@ -179,9 +181,7 @@ func TestDrainDelay(t *testing.T) {
 	}
 	cancel()
 	<-drained
-	if connects(v.r.Addr()) {
-		t.Error("a new client was let in after the delay")
-	}
+	awaitClosed(t, v.r.Addr())
 }
 
 // TestStopInAPipeline stops a client that is never idle. It must receive the replies to all dispatched requests in order, followed
@@ -373,8 +373,8 @@ func TestStartErrors(t *testing.T) {
 					t.Errorf("%q does not say %q", err, part)
 				}
 			}
-			if tt.cfg.Unix != "" && connects(tt.cfg.Addr) {
-				t.Error("the client port is left open")
+			if tt.cfg.Unix != "" {
+				awaitClosed(t, tt.cfg.Addr)
 			}
 			if err := r.Stop(context.Background()); err != nil {
 				t.Errorf("stop after it: %v", err)

@@ -21,7 +21,7 @@ func main() {
 	r := &runner{out: os.Stdout, root: ".", id: rand.Text()}
 	rest := flag.Bool("rest", false, "run the tests that the first stage left, instead of the first stage")
 	servers := flag.String("servers", "", "directories with other versions of redis-server, separated by colons, for -rest")
-	flag.IntVar(&r.processes, "p", runtime.NumCPU()+1, "number of test processes at a time; the first stage runs two more")
+	flag.IntVar(&r.processes, "p", runtime.NumCPU()+1, "number of test processes at a time on a busy machine; the first stage runs two more")
 	flag.Parse()
 	r.servers = []string{""}
 	for _, dir := range filepath.SplitList(*servers) {

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -39,27 +40,30 @@ func (r *runner) runAll(jobs []job, processes int) (tests []test, err error) {
 	fmt.Fprintf(r.out, "built in %.0f s\n", time.Since(start).Seconds())
 	start = time.Now()
 	var mu sync.Mutex
-	var running sync.WaitGroup
-	for _, alone := range []bool{true, false} {
-		slots := make(chan struct{}, processes)
-		if alone {
-			slots = make(chan struct{}, 1)
+	run := func(j job) {
+		results, failure := r.runWithFallbacks(j)
+		mu.Lock()
+		defer mu.Unlock()
+		tests, err = append(tests, results...), errors.Join(err, failure)
+	}
+	for _, j := range jobs {
+		if j.alone {
+			run(j)
 		}
-		for _, j := range jobs {
-			if j.alone != alone {
-				continue
-			}
-			slots <- struct{}{}
-			running.Go(func() {
-				results, failure := r.runWithFallbacks(j)
-				<-slots
-				mu.Lock()
-				defer mu.Unlock()
-				tests, err = append(tests, results...), errors.Join(err, failure)
+	}
+	var started sync.WaitGroup
+	var running atomic.Int64
+	for _, j := range jobs {
+		if !j.alone {
+			awaitRoom(&running, int64(processes))
+			running.Add(1)
+			started.Go(func() {
+				defer running.Add(-1)
+				run(j)
 			})
 		}
-		running.Wait()
 	}
+	started.Wait()
 	passed := slices.DeleteFunc(slices.Clone(tests), func(t test) bool { return t.Action != "pass" })
 	fmt.Fprintf(r.out, "%d tests and subtests passed in %.0f s\n", len(passed), time.Since(start).Seconds())
 	return tests, err

@@ -344,7 +344,7 @@ func (p *page) check(where string) {
 func (p *page) screenshot(dir, name string, whole bool) {
 	p.tb.Helper()
 	action := chromedp.CaptureScreenshot()
-	if whole {
+	if whole && os.Getenv("CODIS_ARTEFACTS") != "" { // the visible part is enough to detect a blank page
 		action = chromedp.FullScreenshot(100)
 	}
 	image, err := chromedp.Run(p.ctx, action)

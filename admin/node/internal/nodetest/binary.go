@@ -90,10 +90,12 @@ func ReleasedBinary(tb testing.TB, commit, version string) string {
 		resptest.Unavailable(tb, "commit %s is not in this clone; run git fetch --unshallow: %v: %s", commit, err, out)
 	}
 	path, err := build(commit+"-"+version, fmt.Sprintf(`test ! -x "$OUT" || exit 0
-		source=$(mktemp -d)
-		trap 'rm -rf "$source"' EXIT
-		git archive %s | tar -x -C "$source"
-		go build -C "$source" -gcflags "codis/...=-N -l -dwarf=false" -ldflags "-s -X main.version=%s" -o "$OUT.new" .
+		source=$(go env GOCACHE)/codis-%[1]s # Go's build cache needs the same path in every clone
+		mkdir -p "$source"
+		exec 9<"$source"
+		flock 9
+		git archive %[1]s | tar -x -C "$source"
+		go build -C "$source" -buildvcs=false -gcflags "codis/...=-N -l -dwarf=false" -ldflags "-s -X main.version=%[2]s" -o "$OUT.new" .
 		mv "$OUT.new" "$OUT"`, commit, version))
 	Must(tb, err)
 	return path

@@ -45,13 +45,14 @@ func Within(tb testing.TB, d time.Duration) context.Context {
 // NoLease is part of the error that a node without a lease returns.
 const NoLease = "it has no lease"
 
-// Do sends one command on a new connection, and fails the test on an error. It retries while the node has no lease or the cluster
-// has no leader, which a machine stall can cause.
+// Do sends one command on a new connection, and fails the test on an error. It retries after the errors that a machine stall
+// causes: the node has no lease, the cluster has no leader, or a switchover timed out and was aborted.
 func Do(tb testing.TB, addr string, args ...string) (r resp.Reply) {
 	tb.Helper()
 	WaitFor(tb, "a lease and a leader", func() (err error) {
 		r, err = Try(tb, addr, args...)
-		if err != nil && !strings.Contains(err.Error(), NoLease) && !strings.Contains(err.Error(), string(admin.CodeNoLeader)) {
+		says := func(parts ...string) bool { return ContainsAll(err.Error(), parts) }
+		if err != nil && !says(NoLease) && !says(string(admin.CodeNoLeader)) && !says("the promotion was aborted", "timed out") {
 			tb.Fatalf("%s to %s: %v", strings.Join(args, " "), addr, err)
 		}
 		return err

@@ -282,8 +282,13 @@ func TestAutomaticRuleInterruptsMigration(t *testing.T) {
 	}
 	a.want(fmt.Sprint("CODIS.JOB ", job, " LIMIT KEYS 1000000"), "OK")
 	nodetest.WaitDone(t, a.addr, job)
-	if keys := nodetest.ClientKeys(t, a.servers[2]); keys != 2000 || strings.Trim(a.do("CODIS.FSCK"), "[]") != "" {
-		t.Errorf("the target has %d of 2000 keys; fsck reports %s", keys, a.do("CODIS.FSCK"))
+	var found string
+	resptest.WaitFor(t, "a scan during which no rule job ends", func() bool {
+		found = a.do("CODIS.FSCK")
+		return !strings.Contains(found, "run CODIS.FSCK again")
+	})
+	if keys := nodetest.ClientKeys(t, a.servers[2]); keys != 2000 || strings.Trim(found, "[]") != "" {
+		t.Errorf("the target has %d of 2000 keys; fsck reports %s", keys, found)
 	}
 }
 
