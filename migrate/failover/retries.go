@@ -119,6 +119,8 @@ func (st *groupState) countSyncs(s *topology.State, g topology.Group, seen map[s
 			}
 			if conditionsOf(master, h).mayBeBetter(next.given) {
 				next.until, next.pause = time.Time{}, 0
+			} else {
+				next.given.limit = master.ReplicaOutputLimit // it may have been lowered, and raising it again must end the pause
 			}
 		}
 		if next != was {

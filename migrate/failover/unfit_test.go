@@ -106,6 +106,11 @@ func TestSyncDelayEndsWithItsLikelyCause(t *testing.T) {
 		if st.resting(replica, now) == tt.ends {
 			t.Errorf("%s: want the delay to end: %v", tt.name, tt.ends)
 		}
+		master.ReplicaOutputLimit *= 2 // after a lower limit, this only restores the first one
+		st.countSyncs(m.State(), m.group(), map[string]probe.Health{masterAddr: master, replicaAddr: replica}, now)
+		if st.resting(replica, now) {
+			t.Errorf("%s: raising the limit afterwards did not end the delay", tt.name)
+		}
 	}
 }
 

@@ -143,6 +143,10 @@ func TestRemediesFitTheSituation(t *testing.T) {
 			s.server("a:1", func(h *probe.Health) { h.Role, h.At = redis.RoleReplica, s.Now.Add(-2*time.Second) })
 			s.switchedOver(time.Second)
 		}, "", "master-role"},
+		{"probe of a full sync from before a switchover", external, func(s *scene) {
+			s.server("a:1", func(h *probe.Health) { h.State, h.At = probe.StateSyncing, s.Now.Add(-2*time.Second) })
+			s.switchedOver(time.Second)
+		}, "", "server-syncing"},
 		{"new replica", managed, func(s *scene) { s.added(time.Second) }, "notice replica-link", "degraded"},
 		{"new replica that cannot connect", managed, func(s *scene) { s.added(time.Minute) }, "degraded replica-link", "notice"},
 	} {

@@ -102,7 +102,9 @@ func (c *collector) master(g topology.Group, h probe.Health) {
 		p.Level = LevelCritical
 	}
 	name := fmt.Sprintf("the master of group %d, %s,", g.ID, h.Addr)
+	beingReplaced := g.Promotion != nil && g.Promotion.To != h.Addr
 	switch {
+	case h.State == probe.StateSyncing && c.promoting(g, h) && !beingReplaced: // the probe is from its time as a replica
 	case Unusable(h.State):
 		p.Code, p.Cause = "server-"+h.State.String(), fmt.Sprintf("%s is %s%s", name, h.State, errorOf(h))
 		if slots := c.owned[g.ID]; slots > 0 {
