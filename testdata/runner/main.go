@@ -14,6 +14,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 )
 
@@ -79,8 +80,12 @@ func (r *runner) secondStage() error {
 	if err := json.Unmarshal(text, &tests); err != nil {
 		return err
 	}
-	tests, err = r.runAll(plan(tests, r.servers), r.processes)
-	for _, t := range skipped(tests) {
+	rest, err := r.runAll(plan(tests, r.servers), r.processes)
+	tests = append(tests, rest...)
+	for _, t := range skipped(rest) {
+		if slices.ContainsFunc(tests, func(o test) bool { return o.Dir == t.Dir && o.Name == t.Name && o.Action != "skip" }) {
+			continue // it ran on another server
+		}
 		fmt.Fprintf(r.out, "skipped on every server: %s %s\n%s", t.Dir, t.Name, t.output)
 		if r.strict {
 			err = errors.Join(err, fmt.Errorf("%s %s did not run", t.Dir, t.Name))

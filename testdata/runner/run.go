@@ -158,7 +158,8 @@ func (r *runner) run(j job) ([]test, error) {
 		}
 	}
 	for _, want := range j.names {
-		if err == nil && !slices.ContainsFunc(tests, func(t test) bool { return t.Name == want }) {
+		covers := func(t test) bool { return t.Name == want || t.isSkipped() && strings.HasPrefix(want, t.Name+"/") }
+		if err == nil && !slices.ContainsFunc(tests, covers) {
 			err = errors.New(want + " does not exist")
 		}
 	}

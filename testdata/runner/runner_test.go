@@ -29,7 +29,7 @@ func TestLong(t *testing.T) { long(t) }
 func TestLongFails(t *testing.T) { long(t); t.Fail() }
 func TestMixed(t *testing.T) { t.Run("quick", TestQuick); t.Run("a/b (long)", long) }
 func TestNewer(t *testing.T) { if server != "/b" { t.Skip() }; ran(t, server) }
-func TestEvery(t *testing.T) { t.Attr("every-server", "true"); ran(t, server) }
+func TestEvery(t *testing.T) { t.Attr("every-server", "true"); if server == "/a" { t.Skip() }; ran(t, server) }
 func TestNever(t *testing.T) { t.Skip() }
 `
 
@@ -54,8 +54,8 @@ func TestStagesRunEachTestOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantLog("TestEvery/default TestMixed/quick TestQuick")
-	if err := r.secondStage(); err == nil || !resptest.ContainsAll(err.Error(), "TestLongFails", "TestNever did not run") {
+	if err := r.secondStage(); err == nil || !resptest.ContainsAll(err.Error(), "TestLongFails", "TestNever did not run") || strings.Contains(err.Error(), "TestEvery") {
 		t.Errorf("got %v, want the failed test and the one that never ran", err)
 	}
-	wantLog("TestEvery/a TestEvery/b TestLong TestLongFails TestMixed/a/b_(long) TestNewer/b")
+	wantLog("TestEvery/b TestLong TestLongFails TestMixed/a/b_(long) TestNewer/b")
 }

@@ -114,6 +114,7 @@ func leaky(c chan struct{}) { <-c }
 // A port from FreePort must be usable immediately, even while other tests fork.
 func TestFreePortWhileProcessesStart(t *testing.T) {
 	Long(t)
+	_ = exec.Command("true").Run() // before its first process, package os forks once without syscall.ForkLock, to detect pidfd support
 	done := make(chan struct{})
 	var starters sync.WaitGroup
 	for range 4 {
