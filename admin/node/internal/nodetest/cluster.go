@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -82,11 +83,16 @@ func (c *Cluster) Start(i int) {
 // Launch starts a node without waiting. A restarted node keeps its ports.
 func (c *Cluster) Launch(i int) {
 	c.TB.Helper()
-	node, err := node.Start(c.TB.Context(), c.Configs[i], Logger(c.TB, c.Configs[i].ID))
-	if err != nil {
-		c.TB.Fatalf("start node %d: %v", i+1, err)
-	}
-	c.Nodes[i], c.Configs[i] = node, node.Config
+	// A node closes and reopens its peer port at startup. A server that another test forks meanwhile holds the port until its exec.
+	WaitFor(c.TB, "the peer port", func() error {
+		started, err := node.Start(c.TB.Context(), c.Configs[i], Logger(c.TB, c.Configs[i].ID))
+		if err == nil {
+			c.Nodes[i], c.Configs[i] = started, started.Config
+		} else if !errors.Is(err, syscall.EADDRINUSE) {
+			c.TB.Fatalf("start node %d: %v", i+1, err)
+		}
+		return err
+	})
 }
 
 // WaitReady waits until node i is ready for clients.
