@@ -225,15 +225,17 @@ func TestRewindRefillsAnAlmostFullCache(t *testing.T) {
 	used := resp.ParseInfo(c.Direct(master.Addr, "INFO", "memory").Text()).Int("used_memory")
 	c.do("FLUSHALL")
 	c.Run("server config set maxmemory-policy allkeys-lru")
-	c.Run(fmt.Sprint("server config set maxmemory ", used*95/100))
+	// Without --force, the limit is compared with the latest probe, which may predate the FLUSHALL.
+	setLimit := func(percent int64) { c.Run(fmt.Sprint("server config set maxmemory ", used*percent/100, " --force")) }
+	setLimit(95)
 	c.Refuses("rewind --yes --to "+then, "more memory", "nothing was changed")
-	c.Run(fmt.Sprint("server config set maxmemory ", used*125/100))
+	setLimit(125)
 	c.Run("rewind --yes --to " + then)
 	if got := c.do("DBSIZE").Int; got != keys {
 		t.Errorf("got %d of %d keys", got, keys)
 	}
 
-	c.Run(fmt.Sprint("server config set maxmemory ", used*80/100, " --force"))
+	setLimit(80)
 	c.do("DEL", "{a}7")
 	c.Refuses("rewind --yes --match {a}7 --to "+then, "--make-room", "nothing was changed")
 	nodetest.WantText(t, c.Run("rewind --yes --make-room --match {a}7 --to "+then), "will evict other keys")
