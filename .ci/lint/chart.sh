@@ -12,7 +12,7 @@ helm() { command helm "$@" 2> >(grep -v 'symbolic link' >&2); }
 options=tls.secretName=tls,podMonitor.enabled=true,prometheusRule.enabled=true,networkPolicy.enabled=true,backup.to=s3://bucket,backup.secretName=s3,serviceAccountName=codis
 helm lint --quiet --strict --kube-version 1.28.0 chart
 helm lint --quiet --strict --kube-version 1.28.0 chart --set $options
-for invalid in nodes=2 groups=5 replicas=3 node=5; do
+for invalid in nodes=2 groups=5 replicas=3 node=5 storage.size=10GB backup.size=10gi backup.every=daily; do
 	if command helm template codis chart --kube-version 1.28.0 --set $invalid &>/dev/null; then echo "the chart accepts $invalid" && exit 1; fi
 done
 
