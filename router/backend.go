@@ -113,6 +113,9 @@ type backend struct {
 	sentLarge bool
 	// proven is set by the first reply, which resets the server's dial backoff.
 	proven bool
+	// mayStall is set if requests were still outstanding after the last read. If the server then stays silent, check sends it one
+	// resp.EmptyLine.
+	mayStall bool
 	// progress is when data was last transferred. unsent and missing are the bytes that then remained to be written and spliced,
 	// respectively.
 	progress        int64
@@ -362,6 +365,7 @@ func (b *backend) Readable(data []byte) {
 	}
 	b.srv.countWrites(writes)
 	b.keep(data, used)
+	b.mayStall = b.fifo.len() > 0
 	if used > 0 {
 		b.splices, b.expected = last >= minSpliced && last <= maxSpliced, buffer.Expect(last)
 	}
@@ -473,6 +477,10 @@ func (b *backend) check(timeout time.Duration) {
 	}
 	if unsent, missing := b.conn.Unsent(), b.conn.Missing(); unsent < b.unsent || missing != b.missing {
 		b.unsent, b.missing, b.progress = unsent, missing, b.l.now
+	}
+	if b.mayStall && b.l.now-b.progress >= int64(tickInterval) {
+		b.mayStall = false
+		b.conn.WriteBoth([]byte(resp.EmptyLine), nil)
 	}
 	if b.durable != nil {
 		timeout += b.l.table.Limits.DurableTimeout

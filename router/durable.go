@@ -96,6 +96,7 @@ func (b *backend) seal() bool {
 	}
 	d.want, d.writes = int64(limits.DurableReplicas), false
 	wait := resp.AppendCommandStrings(nil, "WAIT", strconv.FormatInt(d.want+d.others, 10), strconv.FormatInt(max(limits.DurableTimeout.Milliseconds(), 1), 10))
+	wait = append(wait, resp.EmptyLine...) // keeps Valkey from parsing ahead, which avoids the stall that backend.check would have to end
 	for _, frame := range [][]byte{wait, infoReplicationFrame} {
 		q := b.l.newRequest(nil, 0)
 		q.isWait = true

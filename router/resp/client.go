@@ -253,7 +253,7 @@ func (c *Client) roundTrip(ctx context.Context, requests []byte, n int) ([][]byt
 			c.broken = fmt.Errorf("%w: %w", ErrClosed, context.Cause(ctx))
 		}
 	}()
-	wait := c.write(requests)
+	wait := c.write(requests, n)
 	replies, err := c.read(n)
 	if err != nil {
 		c.conn.Close() // unblocks the writer
@@ -275,9 +275,13 @@ func (c *Client) roundTrip(ctx context.Context, requests []byte, n int) ([][]byt
 // smallWrite is a size that fits the socket buffers of any system.
 const smallWrite = 16 << 10
 
-// write sends requests, and returns a function that waits until they are sent. A large pipeline is written concurrently with
+// EmptyLine is input that a server ignores between requests. It works around a bug in Valkey 9.0 and 9.1: if a command blocks while the
+// next one has been read only in part, the server does not run that one until further input arrives (valkey-io/valkey#4531).
+const EmptyLine = "\r\n"
+
+// write sends n requests, and returns a function that waits until they are sent. A large pipeline is written concurrently with
 // reading: otherwise a server that stops reading until its replies are consumed would cause a deadlock.
-func (c *Client) write(requests []byte) (wait func() error) {
+func (c *Client) write(requests []byte, n int) (wait func() error) {
 	if len(requests) == 0 {
 		return func() error { return nil }
 	}
@@ -285,10 +289,19 @@ func (c *Client) write(requests []byte) (wait func() error) {
 		_, err := c.conn.Write(requests)
 		return func() error { return err }
 	}
-	done := make(chan error, 1)
+	done := make(chan error)
 	go func() { // owned by roundTrip, which waits for it
 		_, err := c.conn.Write(requests)
-		done <- err
+		for {
+			select {
+			case done <- err:
+				return
+			case <-time.After(time.Second): // the replies are late
+				if n > 1 && err == nil {
+					_, _ = io.WriteString(c.conn, EmptyLine) // read reports a broken connection
+				}
+			}
+		}
 	}()
 	return func() error { return <-done }
 }

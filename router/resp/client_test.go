@@ -277,3 +277,16 @@ func TestClientDetach(t *testing.T) {
 		t.Errorf("with unread bytes: %v", err)
 	}
 }
+
+// TestPipelineContinuesAfterBlocking blocks a command while the server has read only part of the next one. See resp.EmptyLine.
+func TestPipelineContinuesAfterBlocking(t *testing.T) {
+	resptest.EveryServer(t)
+	c := resptest.StartRedis(t).Client(t)
+	replies, err := c.Pipeline(t.Context(), []string{"BLPOP", "list", "1"}, []string{"APPEND", "k", strings.Repeat("x", 30_000)})
+	if err != nil || replies[1].Int != 30_000 {
+		t.Fatalf("got %v, %v", replies, err)
+	}
+	if got := resptest.Do(t, c, "PING").Text(); got != "PONG" {
+		t.Errorf("the next command got %q", got)
+	}
+}
