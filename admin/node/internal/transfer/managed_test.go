@@ -342,7 +342,9 @@ func TestManagedRestoreCanBeRerunAfterKill(t *testing.T) {
 			_ = syscall.Kill(cmd.PID(), syscall.SIGKILL) // it may have completed the last step
 			<-cmd.Done()
 			s.Install(`exec redis-server "$@"`)
-			if out, err := s.Exec("restore " + dir + " --groups 2"); err != nil && (step != "Creating the groups" || !strings.Contains(out, "completed restore")) {
+			out, err := s.Exec("restore " + dir + " --groups 2")
+			hadCompleted := strings.Contains(cmd.Output(), "Creating the groups") && strings.Contains(out, "completed restore")
+			if err != nil && !hadCompleted {
 				t.Fatalf("%v: %s", err, out)
 			}
 			s.Settled()
