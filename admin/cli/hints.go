@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"unicode"
 
 	"codis/admin"
 	"codis/router/usertext"
@@ -110,6 +111,9 @@ var operations = sync.OnceValue(admin.Operations)
 // translateToken returns the command-line form of the first token; core is that token without its punctuation. It may modify the
 // following tokens.
 func translateToken(core string, tokens []string) string {
+	if strings.ContainsFunc(core, unicode.IsLower) { // most words; every start of the program translates all help texts
+		return core
+	}
 	line := core
 	for _, op := range operations() {
 		if at := max(1, op.SubAt); op.Name == core && !unlisted(op) {

@@ -40,9 +40,9 @@ func MayCopyAway(script []byte) bool { return copyOption.Match(script) }
 // only that command.
 func NewFence(script []byte, compiled Compiled, known *command.Catalog) *Probe {
 	shebang, body := cutShebang(script)
-	wrapper := oneKeyFence
+	wrapper := oneKeyFence()
 	if layouts := fenceLayouts(body, known); layouts != "" {
-		wrapper = "local layouts='" + layouts + "' " + generalFence
+		wrapper = "local layouts='" + layouts + "' " + generalFence()
 	}
 	return (&Probe{script: bytes.Clone(script), fence: true}).wrap(string(shebang), body, compiled.alias(), wrapper)
 }

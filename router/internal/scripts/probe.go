@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"codis/router/command"
 	"codis/router/resp"
@@ -40,14 +41,17 @@ var (
 )
 
 // variants returns a wrapper with and without its multi-key sections. The server hashes it on every EVAL, so both are minified.
-func variants(source string) (general, oneKey string) {
+func variants(source string) (general, oneKey func() string) {
 	return minify(source + runSource), minify(regexp.MustCompile(`(?s)-- BEGIN multi-key.*?-- END multi-key`).ReplaceAllString(source, "") + runSource)
 }
 
 // minify joins Lua code into one line. It drops whole-line comments, and the spaces next to punctuation outside strings.
-func minify(code string) string {
-	code = strings.Join(strings.Fields(regexp.MustCompile(`(?m)^--.*$`).ReplaceAllString(code, "")), " ")
-	return regexp.MustCompile(` ?('[^']*'|[=~<>,(){}\[\]+#]) ?`).ReplaceAllString(code, "$1")
+// It does so on first use, because most runs of the program are CLI commands that need no script.
+func minify(code string) func() string {
+	return sync.OnceValue(func() string {
+		line := strings.Join(strings.Fields(regexp.MustCompile(`(?m)^--.*$`).ReplaceAllString(code, "")), " ")
+		return regexp.MustCompile(` ?('[^']*'|[=~<>,(){}\[\]+#]) ?`).ReplaceAllString(line, "$1")
+	})
 }
 
 // replyMark follows the array header of a probe's reply.
@@ -89,7 +93,7 @@ func NewRehearsal(script []byte, known *command.Catalog) *Probe {
 	if Escapes(body) {
 		body = append([]byte(shadowedGlobals), body...)
 	}
-	return p.wrap("", body, "server", rehearsal+" "+p.reporter(body, known))
+	return p.wrap("", body, "server", rehearsal()+" "+p.reporter(body, known))
 }
 
 // shadowedGlobals gives the wrapped API to code that reaches it through _G or loadstring.
@@ -105,10 +109,10 @@ func RehearsalEnded(reply []byte) bool {
 func (p *Probe) reporter(body []byte, known *command.Catalog) string {
 	layouts, oneKey := keyLayouts(body, known)
 	if oneKey {
-		return oneKeyProbe
+		return oneKeyProbe()
 	}
 	p.layouts = layouts
-	return generalProbe
+	return generalProbe()
 }
 
 func (p *Probe) wrap(shebang string, body []byte, alias, wrapper string) *Probe {
