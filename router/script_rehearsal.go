@@ -118,8 +118,9 @@ func (sa *scriptSampler) needsRehearsal(r *affinity.Request, schedule *sampleSch
 		return isSample && isFunction(r)
 	}
 	known := sa.suspects[scriptID(r)]
+	awaitsFirstResult := schedule.taken > 0 && !schedule.rehearsed // a burst can use up the first samples before any has returned
 	switch {
-	case isSample, len(r.Keys) == 0:
+	case isSample, awaitsFirstResult, len(r.Keys) == 0:
 		return true
 	case known == nil:
 		return false
@@ -196,7 +197,7 @@ func (sa *scriptSampler) sendRehearsal(s *session, b *backend, r *affinity.Reque
 	own.count++
 	b.request(probe.Request(r.Args, []byte(run.RulePrefix())), func(reply []byte) {
 		defer resume()
-		own.done, schedule.slow = true, l.now-sent >= slowCall
+		own.done, schedule.rehearsed, schedule.slow = true, true, l.now-sent >= slowCall
 		reply, report := probe.Unwrap(reply, nil)
 		if report == nil {
 			if schedule.slow && resp.IsError(reply) { // it was killed or has timed out, and would block the server again
@@ -219,6 +220,7 @@ func (sa *scriptSampler) sendRehearsal(s *session, b *backend, r *affinity.Reque
 		}
 		if _, strayed := run.Use(); strayed {
 			own.stray = func() error { return finish(run, true) }
+			sa.suspectOf(id).calls = suspectCalls // other calls may arrive before this session resumes
 		} else if isSample {
 			_ = finish(run, !report.Partial && !scripts.RehearsalEnded(reply))
 		}

@@ -195,6 +195,32 @@ func TestScriptsGetTheirRulesBeforeTheyRun(t *testing.T) {
 	a.want("HELLO 3; FCALL pay 1 account:1", "630")
 }
 
+// TestBurstOfFirstCallsWaitsForItsRule sends more calls than are sampled before the first rehearsal has returned.
+func TestBurstOfFirstCallsWaitsForItsRule(t *testing.T) {
+	resptest.Needs(t, 7, 0)
+	a := newAuto(t, 1, 2)
+	nodetest.Do(t, a.addr, "FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('idle', function() end)\n"+
+		"redis.register_function('count', function(keys) redis.call('incr', keys[1]) return redis.call('incr', 'total') end)")
+	var clients [100]*resp.Client
+	for i := range clients {
+		clients[i] = nodetest.DialNode(t, a.addr)
+		nodetest.MustDo(t, clients[i], "FCALL", "idle", "1", "calls") // completes the node's other preparations
+	}
+	for _, server := range a.servers {
+		server.Do(t, "CLIENT", "PAUSE", "20")
+	}
+	for _, c := range clients {
+		_, err := c.Exchange(t.Context(), resp.AppendCommandStrings(nil, "FCALL", "count", "1", "calls"), 0)
+		nodetest.Must(t, err)
+	}
+	for _, c := range clients {
+		if reply, err := c.Receive(t.Context()); err != nil || reply.Int == 0 {
+			t.Fatalf("got %s, %v", reply.Text(), err)
+		}
+	}
+	a.want("MGET calls total", "100 100")
+}
+
 func TestQuarantinedWritesAreReported(t *testing.T) {
 	a := newAuto(t, 1, 2)
 	for _, server := range a.servers { // as if a script had stranded one of them
