@@ -119,7 +119,9 @@ func (s *Scripted) serve(conn net.Conn, script Script) {
 		for _, arg := range scan.Args() {
 			args = append(args, string(arg))
 		}
-		in = in[n:]
+		if in = in[n:]; args == nil { // like Redis, ignore resp.EmptyLine
+			continue
+		}
 		if script.Command == nil || !script.Command(conn, args) {
 			return
 		}
