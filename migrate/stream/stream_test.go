@@ -19,6 +19,8 @@ import (
 type log struct {
 	mu   sync.Mutex
 	keys map[string]bool // as "db:key"
+	// last is the name of the last reported command.
+	last string
 }
 
 func (l *log) written(w Write) {
@@ -27,7 +29,7 @@ func (l *log) written(w Write) {
 	if l.keys == nil {
 		l.keys = map[string]bool{}
 	}
-	l.keys[fmt.Sprintf("%d:%s", w.DB, w.Key)] = true
+	l.keys[fmt.Sprintf("%d:%s", w.DB, w.Key)], l.last = true, w.Command
 }
 
 // take returns the keys that were reported since the last call.
@@ -136,9 +138,13 @@ func TestNamesEveryChangedKey(t *testing.T) {
 		r, err := c.Do(t.Context(), "EXISTS", "s")
 		return err == nil && r.Int == 0
 	})
-	do("SET again x PX 1")
 	reached(t, s, f, l)
-	resptest.WaitFor(t, "the expiry to be reported", func() bool { return slices.Contains(reached(t, s, f, l), "3:again") })
+	do("SET again x PX 1")
+	resptest.WaitFor(t, "the expiry to be reported", func() bool { // it may arrive together with the SET
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return l.keys["3:again"] && (l.last == "del" || l.last == "unlink")
+	})
 }
 
 // TestOneDatabase checks that a later Follower works on a single-database server, which does not repeat SELECT.
