@@ -60,6 +60,9 @@ type blocked struct {
 	ending   []byte
 	// waiting is set after the first attempt. validated is set once a server has accepted the command.
 	waiting, validated bool
+	// interrupted is set if a slot was paused during the first attempt, which must then be repeated. A take of just one key would ignore
+	// the order of the keys, and would not report a key of the wrong type.
+	interrupted bool
 }
 
 // block handles the blocking commands.
@@ -286,7 +289,7 @@ func (w *blocked) attempt() {
 		return
 	}
 	// The keys may be on several servers. One round trip finds those that exist.
-	w.taking = true
+	w.taking, w.slot, w.interrupted = true, noSlot, false
 	exists, missing := make([]bool, len(w.entries)), 1
 	replied := func() {
 		if missing--; missing == 0 && w.s.blocked == w {
@@ -307,10 +310,16 @@ func (w *blocked) attempt() {
 // takeFirst pops from the first existing key that has an element.
 func (w *blocked) takeFirst(entries []*waitEntry, exists []bool) {
 	for i, e := range entries {
-		if exists[i] {
+		switch {
+		case !exists[i]:
+			continue
+		case w.s.l.table.Slots[e.queue.slot] == nil:
+			w.interrupted, e.queue.ready = true, true
+			w.park()
+		default:
 			w.take(e, func() { w.takeFirst(entries[i+1:], exists[i+1:]) })
-			return
 		}
+		return
 	}
 	w.validated = true
 	w.park()

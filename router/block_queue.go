@@ -133,7 +133,13 @@ func (e *waitEntry) postpone() {
 	}
 }
 
-func (e *waitEntry) offer() { e.w.take(e, e.w.park) }
+func (e *waitEntry) offer() {
+	if e.w.interrupted {
+		e.w.attempt()
+	} else {
+		e.w.take(e, e.w.park)
+	}
+}
 
 // settle sends any pop and probe that are due.
 func (q *waitQueue) settle() {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"codis/raftstore/topology"
+	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
 
@@ -353,4 +354,28 @@ func TestWrongTypeHidesNoEntries(t *testing.T) {
 	other.do("SET", "{a}s", "1")
 	other.do("XADD", "{a}t", "1", "f", "v")
 	w.wantNextPrefix("-WRONGTYPE")
+}
+
+// TestFirstAttemptIsRepeatedAfterPause pauses the keys' slots after a blocking command has looked them up, but before it pops.
+func TestFirstAttemptIsRepeatedAfterPause(t *testing.T) {
+	t.Parallel()
+	n := newPromoter(t, Config{Loops: 1})
+	keys := keysOf(n.r, 1, 8, "k")
+	missing, text, lists := keys[0], keys[1], keys[2:]
+	wrong, ordered := dialWire(t, n.r), dialWire(t, n.r)
+	wrong.wantReply("+OK\r\n", "SET", text, "v")
+	for _, key := range lists {
+		ordered.wantReply(":1\r\n", "RPUSH", key, "v")
+	}
+	n.waitCaughtUp()
+	n.master.Pause(t)
+	wrong.send("BLPOP " + missing + " " + text + " 0\r\n")
+	ordered.send("BLPOP " + strings.Join(lists, " ") + " 0\r\n")
+	waitInflight(t, n.r, int32(len(keys)))
+	n.begin(topology.PromotionSwitchover)
+	n.master.Continue(t)
+	waitInflight(t, n.r, 0)
+	n.done()
+	wrong.wantNextPrefix("-WRONGTYPE")
+	ordered.wantNext(string(resp.AppendCommandStrings(nil, lists[0], "v")))
 }
