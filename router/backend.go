@@ -113,7 +113,7 @@ type backend struct {
 	sentLarge bool
 	// proven is set by the first reply, which resets the server's dial backoff.
 	proven bool
-	// mayStall is set if requests were still outstanding after the last read. If the server then stays silent, check sends it one
+	// mayStall is set if requests were still outstanding after the last read. If no data arrives for a tick, check sends one
 	// resp.EmptyLine.
 	mayStall bool
 	// progress is when data was last transferred. unsent and missing are the bytes that then remained to be written and spliced,
