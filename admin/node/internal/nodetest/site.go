@@ -318,13 +318,16 @@ func (s *Site) LoseWrite(key string) admin.KeptCopy {
 	slices.SortFunc(servers, func(a, b admin.ManagedServer) int { return strings.Compare(string(a.Role), string(b.Role)) })
 	master, replica := servers[0], servers[1]
 	s.Run("config set restart-guard no")
-	WaitFor(s.T, "plain credentials", func() error {
-		return Lacks(Flat(s.Direct(replica.Addr, "CONFIG", "GET", "masteruser")), "masteruser  ]")
+	WaitFor(s.T, "plain credentials", func() error { // the leader sets masteruser first and masterauth last
+		return Lacks(Flat(s.Direct(replica.Addr, "CONFIG", "GET", "masterauth")), s.Password())
 	})
 	s.Direct(replica.Addr, "CONFIG", "SET", "masterauth", "wrong") // the leader repairs this only after ten seconds
 	s.Direct(master.Addr, "CLIENT", "KILL", "TYPE", "replica")
 	Do(s.T, addr, "SET", key, "v")
 	s.Run("group promote 1 " + replica.Addr + " --force")
+	if s.Direct(replica.Addr, "EXISTS", key).Int != 0 {
+		s.T.Fatalf("the replica reconnected and received %s before its promotion", key)
+	}
 	return AwaitKept(s.T, addr)[0]
 }
 
