@@ -24,8 +24,11 @@ const (
 	suspectCalls = 1000
 	// maxRehearsals bounds the rehearsals of one call under one placement. Each can find another anchor.
 	maxRehearsals = 4
-	// slowCall is the duration of a rehearsal after which a script is no longer rehearsed.
+	// slowCall is the duration from which a rehearsal counts as slow.
 	slowCall = int64(250 * time.Millisecond)
+	// The backoff between slow rehearsals grows tenfold within these bounds.
+	minRehearsalBackoff = int64(10 * time.Second)
+	maxRehearsalBackoff = int64(24 * time.Hour)
 	// librariesLifetime is how long the code of functions is cached.
 	librariesLifetime = int64(time.Second)
 	// rehearsed stands for the variant of a probe that NewRehearsal returns.
@@ -57,6 +60,25 @@ type rehearsal struct {
 	stray func() error
 	// failure, if not nil, is the reply to the call.
 	failure []byte
+}
+
+// rehearsalBackoff suspends the rehearsals of a slow script, because they double the time for which it blocks its server. The first slow
+// rehearsal suspends nothing, since the server may have stalled for another reason.
+type rehearsalBackoff struct {
+	// until is when rehearsals resume, and next is the length of the next suspension.
+	until, next int64
+}
+
+// observe records a rehearsal that has returned, and reports whether it was slow. Concurrent slow rehearsals count as one.
+func (b *rehearsalBackoff) observe(sent, now int64) (slow bool) {
+	if now-sent < slowCall {
+		*b = rehearsalBackoff{}
+		return false
+	}
+	if sent >= b.until {
+		b.until, b.next = now+b.next, min(max(10*b.next, minRehearsalBackoff), maxRehearsalBackoff)
+	}
+	return true
 }
 
 // callID identifies the calls with the same arguments.
@@ -164,7 +186,8 @@ func (sa *scriptSampler) rehearse(s *session, b *backend, cmd *command.Command, 
 		return false, true
 	}
 	finished := current && (own.done || own.count >= maxRehearsals)
-	if finished || own == nil && !sa.needsRehearsal(r, schedule) || schedule.slow || r.DB != b.key.db() || !hasEvalRO(l.table.Version) {
+	possible := l.now >= schedule.backoff.until && r.DB == b.key.db() && hasEvalRO(l.table.Version)
+	if finished || own == nil && !sa.needsRehearsal(r, schedule) || !possible {
 		return true, false
 	}
 	text, ready := sa.sourceOf(s, b, r)
@@ -197,10 +220,11 @@ func (sa *scriptSampler) sendRehearsal(s *session, b *backend, r *affinity.Reque
 	own.count++
 	b.request(probe.Request(r.Args, []byte(run.RulePrefix())), func(reply []byte) {
 		defer resume()
-		own.done, schedule.rehearsed, schedule.slow = true, true, l.now-sent >= slowCall
+		own.done, schedule.rehearsed = true, true
+		slow := schedule.backoff.observe(sent, l.now)
 		reply, report := probe.Unwrap(reply, nil)
 		if report == nil {
-			if schedule.slow && resp.IsError(reply) { // it was killed or has timed out, and would block the server again
+			if slow && resp.IsError(reply) { // it was killed or has timed out, and would block the server again
 				own.failure = bytes.Clone(reply)
 			}
 			return

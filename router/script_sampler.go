@@ -69,8 +69,9 @@ type sampleSchedule struct {
 	compiled scripts.Compiled
 	// rehearsed is set once a rehearsal has returned.
 	rehearsed bool
-	// slow is set once a rehearsal has been slow. copies is set once a rehearsal has shown that the script's COPY stays in its database.
-	slow, copies bool
+	backoff   rehearsalBackoff
+	// copies is set once a rehearsal has shown that the script's COPY stays in its database.
+	copies bool
 	// raises is set after a rehearsal of a script that has no pcall, and so cannot hide an ACL denial.
 	raises bool
 }

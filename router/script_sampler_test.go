@@ -132,16 +132,28 @@ func TestFunctionIsReportedUnlessItIsChecked(t *testing.T) {
 	if got := suggested(t, r); !strings.HasPrefix(got, "[script f has run") {
 		t.Errorf("suggested %s", got)
 	}
-	// On a busy machine the first rehearsal exceeds slowCall, which would prevent the second.
-	_ = r.eachLoop(t.Context(), func(l *loop) {
-		for _, schedule := range l.scriptSampler.schedules {
-			schedule.slow = false
-		}
-	})
 	w.wantPart("$-1", "FCALL f 1 k 2")
 	w.wantReply(bulk("5002"), "GET", "k")
 	if got := r.Affinities(t.Context()); len(got) > 0 {
 		t.Errorf("recorded %v", got)
+	}
+}
+
+func TestRehearsalBackoff(t *testing.T) {
+	t.Parallel()
+	var b rehearsalBackoff
+	for range 2 {
+		for _, want := range []int64{0, 10, 100, 1000, 10000, 86400, 86400} {
+			sent, now := b.until, b.until+slowCall
+			for range 3 { // concurrent rehearsals
+				if !b.observe(sent, now) || b.until-now != want*int64(time.Second) {
+					t.Fatalf("suspended for %v, want %d s", time.Duration(b.until-now), want)
+				}
+			}
+		}
+		if b.observe(b.until, b.until+1) {
+			t.Fatal("a fast rehearsal counts as slow")
+		}
 	}
 }
 

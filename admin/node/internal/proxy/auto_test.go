@@ -221,6 +221,21 @@ func TestBurstOfFirstCallsWaitsForItsRule(t *testing.T) {
 	a.want("MGET calls total", "100 100")
 }
 
+// TestRehearsalsContinueAfterAStall delays a rehearsal as a fork or another client's slow command would.
+func TestRehearsalsContinueAfterAStall(t *testing.T) {
+	resptest.Needs(t, 7, 0)
+	a := newAuto(t, 1, 2)
+	const script = "redis.call('incr', KEYS[1]) return redis.call('incr', ARGV[1])"
+	c := nodetest.DialNode(t, a.addr)
+	nodetest.MustDo(t, c, "EVAL", script, "1", "calls", "calls")
+	for _, server := range a.servers {
+		server.Do(t, "CLIENT", "PAUSE", "400")
+	}
+	nodetest.MustDo(t, c, "EVAL", script, "1", "calls", "calls")
+	nodetest.MustDo(t, c, "EVAL", script, "1", "calls", "total")
+	a.want("MGET calls total", "5 1")
+}
+
 func TestQuarantinedWritesAreReported(t *testing.T) {
 	a := newAuto(t, 1, 2)
 	for _, server := range a.servers { // as if a script had stranded one of them
