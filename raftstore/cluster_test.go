@@ -272,19 +272,23 @@ func tableOf(tb testing.TB, n *node) string {
 // sameTables waits until all nodes have the same table, and returns it.
 func sameTables(tb testing.TB, nodes ...*node) string {
 	tb.Helper()
-	resptest.WaitFor(tb, "equal tables", func() bool {
-		for _, n := range nodes {
-			if n.State().Epoch != nodes[0].State().Epoch {
+	tables := make([]string, len(nodes))
+	resptest.WaitFor(tb, "equal epochs", func() bool {
+		epoch := nodes[0].State().Epoch
+		for i, n := range nodes {
+			before := n.State().Epoch
+			if tables[i] = tableOf(tb, n); before != epoch || n.State().Epoch != epoch {
 				return false
 			}
 		}
 		return true
 	})
-	want := tableOf(tb, nodes[0])
-	for _, n := range nodes {
-		n.wantTable(want)
+	for i, n := range nodes {
+		if tables[i] != tables[0] {
+			tb.Errorf("%s has the table\n%s\nwant\n%s", n.cfg.ID, tables[i], tables[0])
+		}
 	}
-	return want
+	return tables[0]
 }
 
 // errCut is returned by connections to or from a partitioned node.

@@ -224,7 +224,7 @@ func TestFilesArePrivate(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	n.open()
+	n.open().kill() // a snapshot in progress is protected only by its parent directory
 	walk(private)
 	for name, mode := range others {
 		if info, err := os.Stat(filepath.Join(n.cfg.Dir, name)); err != nil || info.Mode() != mode {

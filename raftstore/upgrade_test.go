@@ -45,13 +45,19 @@ func TestReleasedDirectories(t *testing.T) {
 		t.Errorf("replayed up to epoch %d, maxclients %s", replayed.Epoch, replayed.Settings.Text("maxclients"))
 	}
 	mustPropose(t, nodes[1], topology.JobSetState{ID: 1875, State: topology.JobRunning})
-	want := sameTables(t, nodes...)
+	sameTables(t, nodes...)
+	// A node may still repeat the update of its record. So each node restarts alone, and must have the table with which it stopped.
+	stopped := []*Store{nodes[0].Store, nodes[1].Store, nodes[2].Store}
 	killAll(nodes)
+	for i, n := range nodes {
+		n.open().wantTable(tableOf(t, &node{Store: stopped[i]}))
+		n.kill()
+	}
 	for _, n := range nodes {
 		n.open()
-		n.wantTable(want)
 	}
 	resptest.WaitFor(t, "the nodes to be back", func() bool { return settled(nodes...) })
+	sameTables(t, nodes...)
 }
 
 // savedTableOf reads the saved table of a stopped node.

@@ -150,10 +150,8 @@ func (c *cluster) migrating() uint64 {
 	f := mustInspect(c.tb, redis.Target{Addr: other.Addr})
 	c.Must(topology.GroupAdd{ID: 2, Servers: []topology.Server{{Addr: other.Addr, RunID: f.RunID, ReplID: f.ReplID, Version: f.Version}}})
 	moves := []topology.SlotMove{{Start: 3, End: 5, From: 1, To: 2}}
-	c.Must(topology.JobCreate{Kind: topology.JobMigrate, Moves: moves})
-	job := c.State().Epoch
-	c.Must(topology.SlotsHold{Job: job, Moves: moves})
-	epoch := c.State().Epoch
+	job := c.Must(topology.JobCreate{Kind: topology.JobMigrate, Moves: moves})
+	epoch := c.Must(topology.SlotsHold{Job: job, Moves: moves})
 	client := c.first.Client(c.tb)
 	for db := range 16 {
 		for _, args := range [][]string{{"SELECT", fmt.Sprint(db)}, {"SET", string(fence.AppendFenceKey(nil, epoch)), fmt.Sprint(epoch)}} {
