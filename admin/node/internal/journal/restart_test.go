@@ -218,6 +218,11 @@ func TestLostWritesLeaveAGap(t *testing.T) {
 	resptest.Long(t)
 	t.Parallel()
 	c := newCluster(t, 1, 0)
+	// Base files record whole seconds. A loss from the journal's first second would move its start instead of leaving a gap.
+	resptest.WaitFor(t, "the journal's first second to end", func() bool {
+		from := c.journal().Groups[0].From
+		return from != nil && time.Since(time.UnixMilli(*from)) > 1100*time.Millisecond
+	})
 	for _, name := range []string{"emptied", "zeroed in the middle"} {
 		master := c.servers()[0]
 		c.do("SET", "early", name)
