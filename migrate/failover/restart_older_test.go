@@ -56,7 +56,7 @@ func restartOlder(t *testing.T, how string) {
 	c.overwrite(20)
 	switch how {
 	case "as it was":
-		c.first.Restart(t)
+		c.first.RestartWith(t, delayedSync...)
 	case "as a replica":
 		c.stop()
 		c.first.RestartWith(t, "--replicaof", "127.0.0.1", fmt.Sprint(replica.Port))

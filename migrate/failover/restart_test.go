@@ -25,6 +25,10 @@ func (c *cluster) write(keys int) {
 	probetest.Wait(c.tb, c.prober, c.first.Addr, "the keys", func(h probe.Health) bool { return h.Keys >= int64(keys) })
 }
 
+// delayedSync restores Redis's default delay before a full synchronization. Test servers have none, so a replica without the restart
+// guard can be overwritten within milliseconds, before any controller could intervene.
+var delayedSync = []string{"--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "5"}
+
 // TestEmptyMasterIsReplaced checks that the replica is promoted before it can synchronize with a master that restarts empty (SAFETY
 // F4).
 func TestEmptyMasterIsReplaced(t *testing.T) {
@@ -32,7 +36,7 @@ func TestEmptyMasterIsReplaced(t *testing.T) {
 	c := newCluster(t, clusterSpec{replicas: 1})
 	replica := c.others()[0]
 	c.write(20)
-	c.first.Restart(t)
+	c.first.RestartWith(t, delayedSync...)
 	g := c.wait("the replica to be promoted", func(g topology.Group) bool { return g.Master == replica.Addr && g.Promotion == nil })
 	c.waitFollows(c.first.Addr)
 	if got := c.first.Do(t, "GET", "key7"); got != "v" || g.Rollback != nil || !strings.Contains(c.history(), "with 0 keys where it had 20") {
