@@ -334,6 +334,7 @@ func TestLeaseLapseStopsRemainingParts(t *testing.T) {
 	servers := []*resptest.Server{resptest.StartRedis(t), resptest.StartRedis(t)}
 	r := newRouter(t, Config{Loops: 1, Clock: func() int64 { return 1 }, LeaseUntil: until.Load},
 		apply(t, newState(t, servers[0].Addr, servers[1].Addr), topology.SettingSet{Name: "transactions", Value: "split"}))
+	waitInflight(t, r, 0) // wait for the startup cleanup of old connections
 	mine, theirs := keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
 	w := dialWire(t, r)
 	w.wantReply("$-1\r\n", "GET", theirs) // open the connection
