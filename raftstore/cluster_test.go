@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -91,7 +92,12 @@ func (n *node) listen() {
 // open opens the store, and fails the test on error.
 func (n *node) open() *node {
 	n.tb.Helper()
-	if err := n.tryOpen(); err != nil {
+	var err error
+	resptest.WaitFor(n.tb, "the peer port", func() bool { // see resptest.Listen
+		err = n.tryOpen()
+		return !errors.Is(err, syscall.EADDRINUSE)
+	})
+	if err != nil {
 		n.tb.Fatalf("open %s: %v", n.cfg.ID, err)
 	}
 	return n

@@ -2,8 +2,10 @@ package resptest
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net"
+	"syscall"
 	"testing"
 
 	"codis/router/resp"
@@ -35,7 +37,12 @@ func Do(tb testing.TB, c *resp.Client, args ...string) resp.Reply {
 // Listen opens a listener that is closed when the test ends.
 func Listen(tb testing.TB, network, addr string) net.Listener {
 	tb.Helper()
-	ln, err := net.Listen(network, addr)
+	var ln net.Listener
+	var err error
+	WaitFor(tb, addr+" to be free", func() bool { // a child process of another test holds a closed listener until it calls exec
+		ln, err = net.Listen(network, addr)
+		return !errors.Is(err, syscall.EADDRINUSE)
+	})
 	if err != nil {
 		tb.Fatal(err)
 	}
