@@ -116,7 +116,7 @@ func journalOf(s *topology.State, found map[string]journal.Status, now int64) Jo
 		}
 	}
 	for _, label := range sortedKeys(stretches) {
-		j.Groups = append(j.Groups, journalGroup(s, label, stretches[label]))
+		j.Groups = append(j.Groups, journalGroup(s, label, stretches[label], tenures[label][0]))
 	}
 	slices.SortStableFunc(j.Groups, func(a, b JournalGroup) int { return a.Group - b.Group })
 	if ends := j.nearest(s, 0); ends != nil {
@@ -126,8 +126,8 @@ func journalOf(s *topology.State, found map[string]journal.Status, now int64) Jo
 	return j
 }
 
-// journalGroup merges the stretches of a group's servers.
-func journalGroup(s *topology.State, label string, stretches []journal.Stretch) (g JournalGroup) {
+// journalGroup merges the stretches of a group's servers. firstSlots is the time since which the group has owned slots, or 0.
+func journalGroup(s *topology.State, label string, stretches []journal.Stretch, firstSlots int64) (g JournalGroup) {
 	g.label = label
 	_, g.Group = topology.SplitLabel(label)
 	_, exists := s.Groups[g.Group]
@@ -137,7 +137,11 @@ func journalGroup(s *topology.State, label string, stretches []journal.Stretch) 
 		if g.Bytes += r.Bytes; g.From == nil {
 			g.From, g.Until = new(r.From), new(r.Until)
 		}
-		if r.From > *g.Until {
+		switch {
+		case r.From <= *g.Until:
+		case r.From <= firstSlots: // no write is missing; the servers of a new group start at different times
+			*g.From = r.From
+		default:
 			g.Gaps = append(g.Gaps, JournalGap{From: *g.Until, Until: r.From, Reason: cmp.Or(r.Gap, "the files were deleted")})
 		}
 		*g.Until = max(*g.Until, r.Until)
