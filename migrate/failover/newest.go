@@ -205,13 +205,22 @@ func (e evidence) rollback(c dataCopy) string {
 		if t := other.at.Tail; t != nil && (c.at.Before(t.Reached) || !t.Partial && t.Heartbeat != nil && c.at.Before(t.Progress())) {
 			return fmt.Sprintf("the newest usable copy, at %s, ends before the files of %s; see CODIS.KEPT", c.addr, other.addr)
 		}
-		// A partial resynchronization, which sets ReplID2, overwrites nothing.
-		source := slices.IndexFunc(e.copies, other.mirrors)
-		if source >= 0 && other.ReplID2 == "" {
+		if source := slices.IndexFunc(e.copies, func(source dataCopy) bool { return e.overwrote(source, other) }); source >= 0 {
 			return fmt.Sprintf("%s replaced its data with that of %s before the two could be compared", other.addr, e.copies[source].addr)
 		}
 	}
 	return ""
+}
+
+// overwrote reports whether c has replaced its data with that of source.
+func (e evidence) overwrote(source, c dataCopy) bool {
+	if c.mirrors(source) {
+		return c.ReplID2 == "" // a partial resynchronization sets ReplID2, and overwrites nothing
+	}
+	// A replica that synchronized with the restarted master just before its own promotion has that master's new ID as its previous one.
+	// The kind of synchronization is no longer known, so assume a full one.
+	newStream := source.addr == e.g.Master && source.Role == redis.RoleMaster && source.ReplID != e.rule.replID
+	return newStream && c.Role == redis.RoleMaster && c.ReplID2 == source.ReplID
 }
 
 // predatesMigration reports whether a snapshot was saved before the last cutover to the group.

@@ -272,3 +272,58 @@ func TestRestartBeforePromotion(t *testing.T) {
 		t.Errorf("history:\n%s", h)
 	}
 }
+
+// TestOverwrittenReplicaRaisesAlert lets an unguarded replica synchronize with its restarted master at each stage of the recovery.
+// The newer values are lost, so the group must not return to service without a rollback alert.
+func TestOverwrittenReplicaRaisesAlert(t *testing.T) {
+	t.Parallel()
+	needsSavedOffset(t)
+	for _, data := range []string{"empty", "snapshot"} {
+		for _, stage := range []string{"comparison", "barrier", "role change"} {
+			t.Run(data+"/"+stage, func(t *testing.T) {
+				t.Parallel()
+				overwriteReplica(t, data == "snapshot", stage)
+			})
+		}
+	}
+}
+
+func overwriteReplica(t *testing.T, snapshot bool, stage string) {
+	c := newCluster(t, clusterSpec{replicas: 1, settings: []string{"restart-guard", "no"}, asleep: true, hold: "KEPT"})
+	replica := c.others()[0]
+	if c.write(20); snapshot {
+		save(t, c.first)
+	}
+	c.overwrite(20)
+	replica.Do(t, "CONFIG", "SET", "masterauth", "wrong", "masteruser", "nobody") // postpones the synchronization
+	c.first.Restart(t)
+	probetest.Wait(t, c.prober, c.first.Addr, "the new process", func(h probe.Health) bool { return hasRestarted(h, c.group().Servers[0]) })
+	synced := make(chan struct{})
+	switch stage {
+	case "barrier":
+		c.barrier = func(uint64) ([]topology.Node, error) {
+			select {
+			case <-synced:
+			case <-t.Context().Done():
+			}
+			return nil, nil
+		}
+		c.wake()
+		c.wait("the promotion", func(g topology.Group) bool { return g.Promotion != nil })
+	case "role change":
+		c.wake()
+		c.held.waitHeld(t)
+	}
+	replica.Do(t, "CONFIG", "SET", "masterauth", "", "masteruser", "")
+	c.waitFollows(c.held.addr)
+	close(synced)
+	if c.held.free(); stage == "comparison" {
+		c.wake()
+	}
+	g := c.wait("the recovery", func(g topology.Group) bool {
+		return g.Promotion == nil && g.Servers[indexOf(g, g.Master)].RunID == mustInspect(t, c.target(g.Master)).RunID
+	})
+	if got := c.servers[g.Master].Do(t, "GET", "key7"); got == "newer" || g.Rollback == nil {
+		t.Errorf("the master has %q, and the alert is %+v; history:\n%s", got, g.Rollback, c.history())
+	}
+}
