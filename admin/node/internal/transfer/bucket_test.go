@@ -216,6 +216,7 @@ func TestBackupsInADirectory(t *testing.T) {
 	s.Run("config reset backup-to")
 	s.Run("node remove n2 --force")
 	s.Run("node remove n3 --force")
+	nodetest.WaitExit(t, s.Nodes["n3"].Process) // otherwise the next command may connect to it
 	nodetest.AwaitWarning(t, addr, "no-backup", "are gone")
 	nodetest.WantText(t, s.Run("backups"), "its machine is gone")
 }
