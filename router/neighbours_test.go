@@ -226,8 +226,10 @@ func TestConnectionLimitMakesTheNextOneWait(t *testing.T) {
 		resptest.WaitFor(t, "a connection to wait", func() (found bool) {
 			_ = r.eachLoop(t.Context(), func(l *loop) {
 				for _, s := range l.throttled[nil] {
-					found = true
-					change(s)
+					if s.pause&pauseClosing == 0 { // a rejected session stays in the list for another round
+						found = true
+						change(s)
+					}
 				}
 			})
 			return found
