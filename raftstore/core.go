@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"reflect"
 	"slices"
 	"sync"
 
@@ -37,7 +38,8 @@ type core struct {
 	cancel  context.CancelCauseFunc
 	wg      sync.WaitGroup
 	spawnMu sync.Mutex
-	closing bool // guarded by spawnMu; no more goroutines may start
+	closing bool          // guarded by spawnMu; no more goroutines may start
+	closed  chan struct{} // closed when Close has finished
 }
 
 func (co *core) state() *topology.State { return co.table.state.Load() }
@@ -153,15 +155,21 @@ func (co *core) leaderID() string {
 	return string(id)
 }
 
-// await waits for a Raft future or for ctx. Close does not wait for its goroutine, because Raft never completes the futures
-// that are queued for the FSM when it shuts down.
+// await waits for a Raft future or for ctx.
 func (co *core) await(ctx context.Context, future raft.Future) error {
+	return co.awaitAndNotify(ctx, future, func(error) {})
+}
+
+// awaitAndNotify is like await, but also calls notify when the future completes, even if ctx has ended by then.
+func (co *core) awaitAndNotify(ctx context.Context, future raft.Future, notify func(error)) error {
 	if co.ctx.Err() != nil {
 		return permanent{ErrClosed}
 	}
+	co.failOnClose(future)
 	done := make(chan error, 1)
 	go func() {
 		err := future.Error()
+		notify(err)
 		co.transport.committed.all()
 		done <- err
 	}()
@@ -175,6 +183,14 @@ func (co *core) await(ctx context.Context, future raft.Future) error {
 		return context.Cause(ctx)
 	case <-co.ctx.Done():
 		return permanent{ErrClosed}
+	}
+}
+
+// failOnClose makes a future fail once the store is closed. Raft never completes the futures that are still queued when it shuts
+// down, unless their ShutdownCh field is set. The field is exported but the futures' types are not, so setting it needs reflection.
+func (co *core) failOnClose(future raft.Future) {
+	if field := reflect.Indirect(reflect.ValueOf(future)).FieldByName("ShutdownCh"); field.CanSet() {
+		field.Set(reflect.ValueOf(co.closed))
 	}
 }
 

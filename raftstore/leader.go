@@ -110,7 +110,7 @@ func (ld *leadership) lead(ctx context.Context) {
 
 // catchUp waits until all entries of earlier leaders are applied, and initializes a new cluster.
 func (ld *leadership) catchUp(ctx context.Context) error {
-	if err := ld.await(ctx, ld.proposer.waiting.watch(ld.raft.Barrier(0))); err != nil {
+	if err := ld.proposer.awaitCommit(ctx, ld.raft.Barrier(0)); err != nil {
 		return fmt.Errorf("barrier: %w", err)
 	}
 	if ld.state().ClusterID != "" {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"runtime"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -28,6 +29,49 @@ func TestCloseLeavesNothing(t *testing.T) {
 	for _, n := range append(nodes, orphan) {
 		n.client.Close()
 	}
+	expectNoNewGoroutines(t, before)
+}
+
+// TestCloseWithUnappliedEntries closes a store while committed entries are queued for the FSM. It must not run in parallel.
+func TestCloseWithUnappliedEntries(t *testing.T) {
+	resptest.Race(t)
+	before := storeGoroutines()
+	var clock sync.Mutex // the FSM reads the clock for each command, so holding this lock stalls it
+	n := newNode(t, "n1")
+	n.cfg.PeerTimeout = testTimeout
+	n.cfg.Clock = func() int64 {
+		clock.Lock()
+		defer clock.Unlock()
+		return Boottime()
+	}
+	n.open()
+	resptest.WaitFor(t, "the node to be settled", func() bool { return settled(n) })
+	data, err := topology.Command{Body: setting(2)}.Encode()
+	if err != nil {
+		t.Fatal(err)
+	}
+	clock.Lock()
+	resume := sync.OnceFunc(clock.Unlock)
+	defer resume()
+	abandoned, cancel := context.WithCancel(t.Context())
+	cancel()
+	// At shutdown, Raft chooses at random between exiting and applying the next batch, so queue many batches.
+	for range 20 {
+		last := n.raft.LastIndex()
+		if _, err := n.proposer.applyHere(abandoned, data); !errors.Is(err, ErrUnconfirmed) {
+			t.Fatalf("proposal with a stalled FSM: %v", err)
+		}
+		resptest.WaitFor(t, "the entry to be queued for the FSM", func() bool { return n.raft.AppliedIndex() > last })
+	}
+	n.stopRaft()
+	resume()
+	n.kill()
+	n.client.Close()
+	expectNoNewGoroutines(t, before)
+}
+
+func expectNoNewGoroutines(t *testing.T, before []string) {
+	t.Helper()
 	deadline := time.Now().Add(testTimeout)
 	for len(storeGoroutines()) > len(before) {
 		if time.Now().After(deadline) {

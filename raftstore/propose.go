@@ -137,7 +137,7 @@ func (pr *proposer) applyHere(ctx context.Context, data []byte) (applied, error)
 	}
 	began := time.Now()
 	future := pr.raft.Apply(data, pr.cfg.PeerTimeout) // Raft takes no context, and blocks here while a write hangs
-	if err := pr.await(ctx, pr.waiting.watch(future)); err != nil {
+	if err := pr.awaitCommit(ctx, future); err != nil {
 		return applied{}, pr.whyUnconfirmed(ctx, err)
 	}
 	pr.commits.change.Observe(time.Since(began).Seconds())
@@ -236,14 +236,12 @@ type commitWait struct {
 	since   time.Time // guarded by mu
 }
 
-// watch counts an entry as pending until the returned future's Error method returns.
-func (w *commitWait) watch(f raft.Future) raft.Future {
+func (w *commitWait) begin() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.pending++; w.pending == 1 {
 		w.since = time.Now()
 	}
-	return watchedFuture{f, w}
 }
 
 func (w *commitWait) end(err error) {
@@ -265,16 +263,10 @@ func (w *commitWait) lasts() time.Duration {
 	return time.Since(w.since)
 }
 
-// watchedFuture marks its entry as no longer pending when Error returns. Error must be called exactly once.
-type watchedFuture struct {
-	raft.Future
-	wait *commitWait
-}
-
-func (f watchedFuture) Error() error {
-	err := f.Future.Error()
-	f.wait.end(err)
-	return err
+// awaitCommit waits for the future of a log entry, and counts the entry as pending until the future completes.
+func (pr *proposer) awaitCommit(ctx context.Context, future raft.Future) error {
+	pr.waiting.begin()
+	return pr.awaitAndNotify(ctx, future, pr.waiting.end)
 }
 
 // commitEntry commits a no-op entry and waits until all earlier entries are applied.
@@ -288,7 +280,7 @@ func (pr *proposer) commitEntry(ctx context.Context) error {
 		return err
 	}
 	began := time.Now()
-	err := pr.await(ctx, pr.waiting.watch(pr.raft.Barrier(pr.cfg.PeerTimeout)))
+	err := pr.awaitCommit(ctx, pr.raft.Barrier(pr.cfg.PeerTimeout))
 	if err == nil {
 		pr.commits.lease.Observe(time.Since(began).Seconds())
 	}

@@ -34,7 +34,6 @@ type Store struct {
 	saver       *saver
 	nodeHandler atomic.Pointer[NodeHandler]
 	closeOnce   sync.Once
-	closed      chan struct{}
 
 	// lastDispatched caches the last index for which dispatched was true, because Raft's Stats is expensive.
 	lastDispatched atomic.Uint64
@@ -43,7 +42,8 @@ type Store struct {
 func newStore(cfg Config) *Store {
 	co := &core{cfg: cfg, log: cfg.Logger.With("component", "raftstore"), raftLines: &repeats{last: map[string]time.Time{}}, failed: make(chan struct{})}
 	co.ctx, co.cancel = context.WithCancelCause(resp.WithNetwork(context.Background(), cfg.Network))
-	s := &Store{core: co, closed: make(chan struct{})}
+	co.closed = make(chan struct{})
+	s := &Store{core: co}
 	s.keys = &keyring{core: co}
 	s.local = &localNode{core: co, keys: s.keys, runID: rand.Text()}
 	s.events = &raftEvents{core: co, unreachable: map[string]time.Time{}}
