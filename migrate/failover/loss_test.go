@@ -279,6 +279,8 @@ func TestSwitchoverCountsExternalWrites(t *testing.T) {
 		promoted <- err
 	}()
 	c.held.waitHeld(t)
+	// Disconnect the candidate, so that it misses the first write however slowly the later ones follow.
+	c.servers[c.held.addr].Do(t, "REPLICAOF", "127.0.0.1", "0")
 	external := c.first.Client(t)
 	c.first.Do(t, "CLIENT", "UNPAUSE")
 	ended := make(chan struct{})
