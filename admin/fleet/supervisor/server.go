@@ -305,6 +305,9 @@ func (v *server) configure(ctx context.Context, s *topology.State, m topology.Ma
 			return err
 		}
 	}
+	if m.Phase == topology.ServerNew && v.cfg.Preserve != nil {
+		v.cfg.Preserve(m) // the journal does not watch the new directory yet, and an early rewrite would delete the first files
+	}
 	config, rejected := s.Fleet.ConfigOf(v.id), ""
 	if release.HasTimestamps() { // an earlier version may have started the process
 		config[timestampSetting] = "yes"

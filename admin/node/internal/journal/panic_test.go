@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"codis/admin/node/internal/nodetest"
+	"codis/raftstore/period"
 	"codis/router/resp/resptest"
 	"codis/testdata/lab/inuse"
 )
@@ -187,6 +188,23 @@ func TestFieldTTLsSurviveAReplay(t *testing.T) {
 	c.do("FLUSHALL")
 	c.wantCounts("create 2 overwrite 0 delete 0 keep 0 expired 1", "--to", then, "--yes")
 	check("a rewind")
+}
+
+// TestJournalStartsWithTheServer rewrites the AOF of a new server, usually before its node's next periodic search for files.
+func TestJournalStartsWithTheServer(t *testing.T) {
+	resptest.Long(t)
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	c := &cluster{Site: nodetest.NewSiteOf(t, nodetest.Binary(t), 4)}
+	c.addr = c.Nodes["n1"].Addr
+	<-period.After(time.Second) // the search runs on this tick
+	c.Run("scale --groups 1 --replicas 0")
+	master := c.servers()[0]
+	c.do("SET", "key", "value")
+	then := c.moment()
+	c.rewrite(master)
+	c.do("FLUSHALL")
+	c.wantCounts("create 1 overwrite 0 delete 0 keep 0 expired 0", "--to", then, "--yes")
 }
 
 func TestLostHistoryIsReported(t *testing.T) {
