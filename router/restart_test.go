@@ -93,17 +93,17 @@ func TestF4UnrecordedMasterIsRefused(t *testing.T) {
 // after the lease returns.
 func TestF4UnrecordedMasterWhenTheLeaseIsBack(t *testing.T) {
 	t.Parallel()
-	var now, until atomic.Int64
-	now.Store(1)
+	var until atomic.Int64
+	start := time.Now()
+	clock := func() int64 { return 1 + int64(time.Since(start)) } // it must run, or the backoff after a failed dial would never end
 	until.Store(1 << 60)
-	v, server := newRecorded(t, Config{Clock: now.Load, LeaseUntil: until.Load}, "on-quorum-loss", "reads")
+	v, server := newRecorded(t, Config{Clock: clock, LeaseUntil: until.Load}, "on-quorum-loss", "reads")
 	w := dialWire(t, v.r)
 	w.wantReply("+OK\r\n", "SET", "k", "1")
 	until.Store(1)
 	server.Kill()
 	server.Restart(t)
 	resptest.WaitFor(t, "a stale read", func() bool {
-		now.Add(int64(time.Second)) // past the back-off
 		return dialWire(t, v.r).do("GET", "k") == "$-1\r\n"
 	})
 	until.Store(1 << 60)
