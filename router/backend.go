@@ -6,6 +6,7 @@ import (
 	"math"
 	"time"
 
+	"codis/router/command"
 	"codis/router/internal/buffer"
 	"codis/router/internal/routing"
 	"codis/router/internal/scripts"
@@ -91,6 +92,7 @@ type backend struct {
 	// durable is non-nil on connections whose writes wait for replicas.
 	durable *durable
 	window  window
+	markers markers
 	// timing is set between the two TIME commands of dispatchTimed.
 	timing bool
 	// scripts tracks the scripts that the server is known to have.
@@ -134,8 +136,23 @@ func (b *backend) push(q *request) {
 	}
 }
 
-// send queues one command for this connection.
+// send queues one command for this connection, and a marker if it needs one.
 func (b *backend) send(q *request, raw []byte) {
+	_, header, _ := resp.ArrayLen(raw)
+	name, _ := resp.CutBulk(raw[header:])
+	b.sendCommand(q, command.Lookup(name), raw)
+}
+
+// sendCommand is like send for a command that has been looked up. A listener needs no markers, because its replies only confirm.
+func (b *backend) sendCommand(q *request, cmd *command.Command, raw []byte) {
+	marked := needsMarker(cmd, raw) && b.key != listenerKey
+	if b.sendUnmarked(q, raw); marked {
+		b.mark(1)
+	}
+}
+
+// sendUnmarked queues a command of a unit, which the caller ends with mark.
+func (b *backend) sendUnmarked(q *request, raw []byte) {
 	b.push(q)
 	if len(raw) >= directWrite {
 		b.sentLarge = b.sentLarge || len(raw) >= largeRequest/2 // see isLarge
@@ -204,7 +221,7 @@ func (b *backend) flush() {
 // writeNow writes the buffered requests and raw in one system call. The connection copies any unsent remainder.
 func (b *backend) writeNow(raw []byte) {
 	out := b.out[b.window.offset:]
-	b.window.offset, b.window.unwritten = 0, 0
+	b.window.offset, b.window.unwritten, b.window.admitted = 0, 0, b.fifo.len()
 	b.srv.stats.BytesOut += uint64(len(out) + len(raw))
 	if len(out) > buffer.MaxPooled {
 		b.l.writeHuge(b.conn, out)
@@ -297,7 +314,7 @@ func (b *backend) Readable(data []byte) {
 	}
 	used, last, writes := 0, 0, uint64(0)
 	for used < len(data) {
-		if data[used] == '>' && b.key >= trackedKeyBase {
+		if data[used] == '>' && b.key >= trackedKeyBase && b.markers.unit.searched == 0 {
 			n, err := b.scan.Next(data[used:])
 			if err == nil && n > 0 {
 				if message := data[used : used+n]; b.key == listenerKey {
@@ -316,6 +333,17 @@ func (b *backend) Readable(data []byte) {
 			b.abort(errBackendGarbage)
 			return
 		}
+		if b.fifo.peek().marker != 0 {
+			n, done := b.readUnit(data[used:])
+			if b.state != backendReady {
+				b.srv.countWrites(writes)
+				return
+			}
+			if used += n; !done {
+				break
+			}
+			continue
+		}
 		n, err := b.scan.Next(data[used:])
 		if err != nil {
 			b.srv.countWrites(writes)
@@ -325,11 +353,6 @@ func (b *backend) Readable(data []byte) {
 		if n == 0 {
 			break
 		}
-		if matches := b.fifo.peek().matches; matches != nil && !matches(data[used:used+n]) {
-			b.srv.countWrites(writes)
-			b.abort(errBackendGarbage)
-			return
-		}
 		if !b.proven { // a successful dial is not enough: a server may accept connections and fail every request
 			b.proven = true
 			b.srv.dialDelay, b.srv.lastErr = 0, nil
@@ -338,23 +361,8 @@ func (b *backend) Readable(data []byte) {
 			b.l.pool.Retire(b.in)
 			b.in = nil
 		}
-		q, reply := b.pop(n), data[used:used+n]
-		took := b.l.now - q.start
-		if !q.setup {
-			b.srv.stats.Observe(took, reply)
-		}
-		writes += ackedWrites(q, reply)
-		if took+q.waited >= b.l.slowerThan {
-			b.srv.noteSlow(q)
-		}
-		if q.traced != nil {
-			b.srv.noteTraced(q, reply)
-		}
-		if b.durable != nil {
-			b.take(q, reply)
-		} else {
-			b.l.complete(q, reply)
-		}
+		reply := data[used : used+n]
+		writes += b.deliver(reply)
 		used += n
 		last = n
 		if b.mayBeRejected() && isProtocolError(reply) {
@@ -375,6 +383,28 @@ func (b *backend) Readable(data []byte) {
 	if b.srv.retired {
 		b.srv.closeIdle()
 	}
+}
+
+// deliver passes a reply to the oldest request, and returns the number of writes that it acknowledges.
+func (b *backend) deliver(reply []byte) (writes uint64) {
+	q := b.pop(len(reply))
+	took := b.l.now - q.start
+	if !q.setup {
+		b.srv.stats.Observe(took, reply)
+	}
+	writes = ackedWrites(q, reply)
+	if took+q.waited >= b.l.slowerThan {
+		b.srv.noteSlow(q)
+	}
+	if q.traced != nil {
+		b.srv.noteTraced(q, reply)
+	}
+	if b.durable != nil {
+		b.take(q, reply)
+	} else {
+		b.l.complete(q, reply)
+	}
+	return writes
 }
 
 // keep buffers data[used:], the start of an incomplete reply.

@@ -43,7 +43,7 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 		return err
 	}
 	began := b.l.r.cfg.Clock()
-	replies, err := client.Pipeline(ctx, []string{"CLIENT", "ID"}, []string{"MULTI"}, []string{"EXEC"})
+	replies, err := client.Pipeline(ctx, []string{"CLIENT", "ID"}, []string{"MULTI"}, []string{"EXEC"}, []string{"ECHO", ""})
 	if err != nil {
 		return err
 	}
@@ -70,6 +70,7 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 	}
 	return b.l.take(conn, func(c socket) poll.Handler {
 		b.srv.noteRoundTrip(roundTrip)
+		b.markers.echoes = replies[3].Err() == nil
 		b.opened(c)
 		return b
 	})

@@ -87,7 +87,7 @@ func (s *session) dispatchTimed(args [][]byte, frame []byte) (taken bool) {
 	s.cost.wait *= int64(len(t.backends))
 	for _, b := range t.backends {
 		if b.timing = false; b.state != backendClosed {
-			t.send(b, +1).timed = true
+			t.send(b, +1).attached = true
 		} else {
 			t.failed = true
 		}
@@ -108,9 +108,9 @@ func (b *backend) startTiming(q *request) {
 			l.timing = &timing{s: l.timed}
 		}
 		b.timing, l.timing.backends = true, append(l.timing.backends, b)
-		l.timing.send(b, -1).timed = false
+		l.timing.send(b, -1).attached = false
 	}
-	q.timed = b.timing
+	q.attached = q.attached || b.timing
 }
 
 // canTime reports whether b is a shared connection for ordinary requests to a server that permits TIME.

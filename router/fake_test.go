@@ -37,16 +37,21 @@ func startFake(tb testing.TB, script fakeScript) *fakeServer {
 	return f
 }
 
-// setUpReply returns the reply to a handshake command, or "".
+// setUpReply returns the reply to a handshake command or a marker, or "".
 func setUpReply(args []string) string {
 	if len(args) > 1 && strings.EqualFold(args[0], "CLIENT") && strings.EqualFold(args[1], "ID") {
 		return ":7\r\n"
+	}
+	if len(args) == 1 && len(args[0]) == tokenSize {
+		return "-ERR unknown command " + args[0] + "\r\n"
 	}
 	switch strings.ToUpper(args[0]) {
 	case "AUTH", "SELECT", "CLIENT":
 		return "+OK\r\n"
 	case "MULTI", "HELLO":
 		return "+OK\r\n"
+	case "ECHO":
+		return bulk(args[1])
 	case "EXEC":
 		return "*0\r\n"
 	case "INFO":

@@ -109,7 +109,9 @@ func (b *backend) gatherHuge(data []byte) []byte {
 		if b.in = in; ok {
 			return data
 		}
-		b.startSkipping()
+		if b.startSkipping(); b.skipped == nil {
+			return data
+		}
 	}
 	rest, done, err := b.skipped.Skip(data)
 	if err != nil {
@@ -132,7 +134,7 @@ func (b *backend) appendConsumers(all []consumer) []consumer {
 		return all
 	}
 	owner := q.whole().sess
-	if cap(b.in) > buffer.MaxPooled && b.scan.Need() > 0 && b.in[0] != '>' {
+	if cap(b.in) > buffer.MaxPooled && b.scan.Need()+b.markers.unit.searched > 0 && b.in[0] != '>' {
 		return append(all, consumer{owner, cap(b.in), b.startSkipping})
 	}
 	if b.largeFor != 0 && owner != nil && len(b.out)+b.unsent > buffer.MaxPooled {
@@ -146,6 +148,12 @@ func (b *backend) startSkipping() {
 	b.l.warn("reply dropped: the node's memory budget is exhausted (node-memory-limit)",
 		"server", b.srv.Addr, "bytes", max(len(head), b.scan.Need()), "budget", b.l.table.Limits.NodeMemory)
 	b.in, b.expected, b.splices = nil, 0, false
+	defer b.l.pool.Put(head)
+	if u := &b.markers.unit; u.searched > 0 { // only the marker shows where these replies end
+		b.in = b.l.pool.Append(nil, head[max(len(head)-markerTail, 0):])
+		u.dropped, u.searched = true, len(b.in)
+		return
+	}
 	b.scan.Reset()
 	b.skipped = &skipped{push: head[0] == '>'}
 	_, _, _ = b.skipped.Skip(head) // the scanner has found these bytes valid and incomplete
@@ -155,5 +163,4 @@ func (b *backend) startSkipping() {
 	case b.skipped.push:
 		b.trackingLost()
 	}
-	b.l.pool.Put(head)
 }

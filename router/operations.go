@@ -153,7 +153,7 @@ func (s *session) forward(cmd *command.Command, srv *server, slot int, frame []b
 	if slot != noSlot {
 		s.l.enter(q, slot)
 	}
-	b.send(q, frame)
+	b.sendCommand(q, cmd, frame)
 	return q
 }
 
@@ -219,13 +219,19 @@ func displayName(name string) string { return strings.ToUpper(strings.ReplaceAll
 
 // request sends an internal command that changes no data, and passes its reply to done.
 func (b *backend) request(frame []byte, done func(reply []byte)) *request {
-	q := b.l.newRequest(nil, 0)
+	q := b.l.newInternal(done)
+	b.send(q, frame)
+	return q
+}
+
+// newInternal returns a request that changes no data, and whose reply goes to done.
+func (l *loop) newInternal(done func(reply []byte)) *request {
+	q := l.newRequest(nil, 0)
 	q.readonly = true
 	q.then = func(l *loop, q *request, reply []byte) {
 		done(reply)
 		l.freeRequest(q)
 	}
-	b.send(q, frame)
 	return q
 }
 

@@ -39,8 +39,8 @@ type request struct {
 	origin *session
 	// then is an optional callback that receives the reply instead of the session.
 	then func(l *loop, q *request, reply []byte)
-	// matches is optional, and reports whether a reply can be this request's. If not, the server has omitted one.
-	matches func(reply []byte) bool
+	// marker is the token that must arrive before the reply is used, or 0. See marker.go.
+	marker markerToken
 	// parent is the split request that this is a part of, or nil. part is its index there.
 	parent *request
 	part   uint16
@@ -79,8 +79,8 @@ type request struct {
 	setup bool
 	// anyKey is set while a script may write keys outside its slots.
 	anyKey bool
-	// timed is set if the request must be written together with the TIME before it.
-	timed bool
+	// attached is set if the request must be written together with the one before it.
+	attached bool
 	// also is the number of additional writes that the reply acknowledges.
 	also uint32
 	// values is the number of stored values that the reply may contain.
@@ -229,6 +229,15 @@ func (f *fifo) push(q *request) {
 	}
 	f.ring[(f.head+f.size)&(len(f.ring)-1)] = q
 	f.size++
+}
+
+// insert adds a request after the i oldest ones.
+func (f *fifo) insert(i int, q *request) {
+	f.push(q)
+	for ; i < f.size; i++ {
+		at := (f.head + i) & (len(f.ring) - 1)
+		f.ring[at], q = q, f.ring[at]
+	}
 }
 
 // pop removes and returns the oldest request, or nil.

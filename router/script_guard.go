@@ -15,10 +15,10 @@ import (
 
 // A script that needs limits runs as an ACL user on the server, which checks each of its commands (COMMANDS N6):
 //
-//	ACL SETUSER user on password [keys] │ AUTH user │ the script │ AUTH as before │ PING
+//	ACL SETUSER user on password [keys] │ AUTH user │ the script │ AUTH as before │ marker
 //
 // The first command recreates a deleted user without permissions, so the script fails instead of running unrestricted. From Redis 7.2,
-// a failed AUTH in a pipeline gets no reply. The reply to PING then takes its place, and closes the connection before others are shifted.
+// a failed AUTH in a pipeline gets no reply, which the marker reveals.
 
 // scriptGuard restricts a loop's scripts according to the caller's ACL and the cluster settings, including script-keys deny.
 type scriptGuard struct {
@@ -65,14 +65,15 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 	if plan.audit != nil {
 		b.request(aclLogFrame, plan.audit.start).setup = true
 	}
-	if plan.login != nil {
-		b.request(plan.login[0], func([]byte) {})
-		b.request(plan.login[1], func([]byte) {}).matches = isAuthReply
-	}
-	b.send(q, frame)
-	if plan.login != nil {
-		b.request(appendLogout(nil, b), func(reply []byte) { checkLogout(b, reply) }).matches = isAuthReply
-		b.sendInternal(pingFrame)
+	if plan.login == nil {
+		b.sendCommand(q, cmd, frame)
+	} else {
+		for _, step := range plan.login {
+			b.sendUnmarked(l.newInternal(func([]byte) {}), step)
+		}
+		b.sendUnmarked(q, frame)
+		b.sendUnmarked(l.newInternal(func(reply []byte) { checkLogout(b, reply) }), appendLogout(nil, b))
+		b.mark(len(plan.login) + 2)
 	}
 	if w, audit := plan.rewrite, plan.audit; audit != nil {
 		audit.follow(b, q, w)
@@ -189,15 +190,17 @@ func appendLogout(dst []byte, b *backend) []byte {
 	return resp.AppendCommandStrings(dst, "AUTH", cmp.Or(b.srv.User, "default"), b.l.table.Password(b.srv.Target))
 }
 
-func isAuthReply(reply []byte) bool {
-	return string(reply) == okText || bytes.HasPrefix(reply, []byte("-WRONGPASS"))
-}
-
-// checkLogout closes a connection that is still authenticated as a script's ACL user.
+// checkLogout repeats a logout that was not confirmed. If that fails, it closes the connection, which still has a script's ACL user.
 func checkLogout(b *backend, reply []byte) {
-	if bytes.HasPrefix(reply, []byte("-WRONGPASS")) {
-		b.l.post(func() { b.abort(errBackendClosed) })
+	if string(reply) == okText || b.state == backendClosed {
+		return
 	}
+	b.sendUnmarked(b.l.newInternal(func(reply []byte) {
+		if string(reply) != okText {
+			b.l.post(func() { b.abort(errBackendClosed) })
+		}
+	}), appendLogout(nil, b))
+	b.mark(1)
 }
 
 // isKeyDenial reports whether a script has failed because the ACL denied it a key.

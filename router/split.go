@@ -169,7 +169,7 @@ func (sp *splitter) split(s *session, cmd *command.Command, args [][]byte, frame
 		l.hot.fillMisses(s, q)
 		l.enterAll(q, slots)
 		q.values *= uint32(pieces[0].keys)
-		pieces[0].b.send(q, frame)
+		pieces[0].b.sendCommand(q, cmd, frame)
 		l.tracker.trackPart(s, q, pieces[0].b, cmd, args, func(int) bool { return true })
 		return true
 	}

@@ -393,6 +393,8 @@ func (t *txState) finishExec(s *session, q *request) func(reply []byte) {
 	return func(reply []byte) {
 		if n, _, ok := resp.ArrayLen(reply); selects && ok && n >= 0 {
 			s.db = db
+		} else if selects && isUnreadable(reply) { // the client cannot know its database
+			s.close()
 		}
 		s.l.complete(q, reply)
 	}
@@ -406,7 +408,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 	q.values = uint32(len(commands))
 	var refusal []byte
 	queuedReply := func(l *loop, part *request, reply []byte) {
-		if refusal == nil && !part.lost && resp.IsError(reply) { // after a lost reply, the transaction may have run
+		if refusal == nil && !part.lost && resp.IsError(reply) && !isUnreadable(reply) { // after a lost reply, the transaction may have run
 			refusal = append(refusal, reply[1:]...)
 		}
 		l.freeRequest(part)
@@ -427,9 +429,10 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 	}
 	var edits replyEdits
 	l.frame, edits = tx.appendFrames(l.frame[:0], b, commands)
-	for range 1 + len(commands) + len(edits.hidden) {
+	parts := 1 + len(commands) + len(edits.hidden)
+	for i := range parts {
 		part := l.newRequest(nil, 0)
-		part.readonly, part.transaction, part.then = true, true, queuedReply
+		part.readonly, part.transaction, part.then, part.attached = true, true, queuedReply, i > 0
 		b.push(part)
 	}
 	for _, i := range commands {
@@ -444,7 +447,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 	}
 	q.then = func(l *loop, q *request, reply []byte) {
 		for _, f := range flushes {
-			if n, _, ran := resp.ArrayLen(reply); ran && n >= 0 || q.lost {
+			if n, _, ran := resp.ArrayLen(reply); ran && n >= 0 || q.lost || isUnreadable(reply) {
 				l.r.flushes.add(f)
 			}
 		}
@@ -456,10 +459,11 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		}
 		done(l, reply)
 	}
-	if edits.logouts != nil {
-		q.matches = edits.complete
+	q.attached = true
+	b.sendUnmarked(q, l.frame)
+	if slices.ContainsFunc(commands, func(i int) bool { return needsMarker(tx.commands[i].cmd, tx.frame(i)) }) {
+		b.mark(parts + 1)
 	}
-	b.send(q, l.frame)
 	for _, i := range commands {
 		if cmd := tx.commands[i].cmd; cmd.Flags.Has(command.FlagFlush) {
 			b.relabel()

@@ -51,8 +51,8 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 		dst = append(dst, c.rewrite.prepare(b, tx.frame(i))...)
 		if c.login != nil {
 			at := k + 1 + len(edits.hidden)
-			dst = append(appendLogout(dst, b), pingFrame...)
-			edits.hidden, edits.logouts = append(edits.hidden, at, at+1), append(edits.logouts, at)
+			dst = appendLogout(dst, b)
+			edits.hidden, edits.logouts = append(edits.hidden, at), append(edits.logouts, at)
 		}
 		if c.audit != nil {
 			dst = edits.audit(dst, k+1, c.audit.end)
@@ -84,20 +84,6 @@ func (e *replyEdits) audit(dst []byte, written int, read func(reply []byte)) []b
 	return append(dst, aclLogFrame...)
 }
 
-// complete reports whether a reply to EXEC has an element for each AUTH. Otherwise it has absorbed the next replies of the connection.
-func (e replyEdits) complete(reply []byte) bool {
-	count, at, _ := resp.ArrayLen(reply)
-	for i := range count {
-		var element resp.ReplyScanner
-		n, _ := element.Next(reply[at:])
-		if slices.Contains(e.logouts, i) && !isAuthReply(reply[at:at+n]) {
-			return false
-		}
-		at += n
-	}
-	return true
-}
-
 // change registers an edit for the reply to the client's k-th command, which is about to be appended.
 func (e *replyEdits) change(k int, edit func(reply []byte) []byte) {
 	if e.changes == nil {
@@ -109,6 +95,9 @@ func (e *replyEdits) change(k int, edit func(reply []byte) []byte) {
 func (e replyEdits) apply(reply []byte, b *backend) []byte {
 	count, at, ok := resp.ArrayLen(reply)
 	if !ok || count < 0 {
+		if e.logouts != nil && isUnreadable(reply) {
+			checkLogout(b, reply)
+		}
 		return reply
 	}
 	for i, rest := 0, reply[at:]; e.audits != nil && i < count; i++ {
@@ -128,7 +117,9 @@ func (e replyEdits) apply(reply []byte, b *backend) []byte {
 			return merge.AppendUnexpected(dst[:0])
 		case len(e.hidden) > 0 && e.hidden[0] == i:
 			e.hidden = e.hidden[1:]
-			checkLogout(b, reply[at:at+n])
+			if slices.Contains(e.logouts, i) {
+				checkLogout(b, reply[at:at+n])
+			}
 		case edit != nil:
 			dst = append(dst, edit(reply[at:at+n])...)
 		default:

@@ -61,16 +61,17 @@ func (t *txState) park(s *session) {
 		return
 	}
 	p, ignore := new(parked), func([]byte) {}
-	w.b.request(resp.AppendCommandStrings(nil, "MULTI"), ignore)
-	w.b.request(w.names.digestRequest(), ignore)
-	w.b.request(resp.AppendCommandStrings(nil, "EXEC"), func(reply []byte) {
+	w.b.sendUnmarked(l.newInternal(ignore), []byte(multiFrame))
+	w.b.sendUnmarked(l.newInternal(ignore), w.names.digestRequest())
+	w.b.sendUnmarked(l.newInternal(func(reply []byte) {
 		if p.taken = true; bytes.HasPrefix(reply, []byte("*1\r\n$40\r\n")) {
 			p.digest = bytes.Clone(reply[len("*1\r\n"):])
 		}
 		if p.resume != nil {
 			p.resume()
 		}
-	})
+	}), []byte(execFrame))
+	w.b.mark(3)
 	w.parked = p
 	w.release()
 }

@@ -64,7 +64,7 @@ func (b *backend) admit() bool {
 	}
 	for ; w.admitted < b.fifo.len(); w.admitted++ {
 		q := b.fifo.at(w.admitted)
-		if (w.bytes >= budget || w.values >= maxValues) && !q.timed {
+		if (w.bytes >= budget || w.values >= maxValues) && !q.attached {
 			break
 		}
 		size := least

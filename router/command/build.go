@@ -60,6 +60,9 @@ func build() []*Command {
 		if hasWord(cacheable, c.Name) {
 			c.Flags |= FlagKeyOnly
 		}
+		if hasWord(fixedText, c.Name) {
+			c.Flags |= FlagFixedText
+		}
 	}
 	assignIDs(commands)
 	return commands

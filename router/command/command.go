@@ -211,6 +211,8 @@ const (
 	FlagLearned
 	// FlagWholeDatabase marks commands that may use any key of the database, such as FT.SEARCH.
 	FlagWholeDatabase
+	// FlagFixedText marks commands whose errors and status replies never quote an argument.
+	FlagFixedText
 )
 
 // serverFlagNames lists the names of the server's flags in bit order.

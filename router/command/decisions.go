@@ -272,3 +272,6 @@ const cacheable = `type get getrange substr strlen digest getbit bitcount bitpos
 	zrange zrangebylex zrangebyscore zrevrange zrevrangebylex zrevrangebyscore
 	geodist geohash geopos geosearch georadius_ro georadiusbymember_ro
 	xlen xrange xrevrange`
+
+// fixedText lists the commands that get FlagFixedText: the split commands, and the most frequent ones, whose values are often binary.
+const fixedText = `mget mset del unlink exists touch get set setex psetex setnx incr hget hset hmset lpush rpush sadd publish`

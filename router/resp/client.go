@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -254,7 +255,7 @@ func (c *Client) roundTrip(ctx context.Context, requests []byte, n int) ([][]byt
 		}
 	}()
 	wait := c.write(requests, n)
-	replies, err := c.read(n)
+	replies, sawText, err := c.read(n)
 	if err != nil {
 		c.conn.Close() // unblocks the writer
 	}
@@ -268,6 +269,15 @@ func (c *Client) roundTrip(ctx context.Context, requests []byte, n int) ([][]byt
 	}
 	if werr != nil && (n == 0 || !errors.Is(werr, net.ErrClosed)) {
 		err = werr
+	}
+	if err == nil && sawText && hasLineBreak(requests) {
+		if err = c.verify(); err != nil && IsError(replies[0]) && n == 1 { // the error is this request's, whatever follows it
+			_ = c.fail(ctx, err)
+			return replies, nil
+		}
+		if at := slices.IndexFunc(replies, IsError); err != nil && at >= 0 {
+			err = fmt.Errorf("%w, after %.200q", err, replies[at])
+		}
 	}
 	return replies, err
 }
@@ -309,14 +319,15 @@ func (c *Client) write(requests []byte, n int) (wait func() error) {
 // maxReadAhead limits how much buffer space is allocated before the data has arrived.
 const maxReadAhead = 4 << 20
 
-// read returns n complete replies. They point into buffers that are never overwritten, so they need no copy.
-func (c *Client) read(n int) ([][]byte, error) {
+// read returns n complete replies. They point into buffers that are never overwritten, so they need no copy. sawText reports
+// whether any has an error or an unusual status.
+func (c *Client) read(n int) (frames [][]byte, sawText bool, _ error) {
 	var scan ReplyScanner
 	frames, size := make([][]byte, 0, n), 0
 	for len(frames) < n {
 		m, err := scan.Next(c.in)
 		if err != nil {
-			return nil, err
+			return nil, false, err
 		}
 		if m > 0 {
 			if c.in[0] != '>' { // a push is not a reply
@@ -331,13 +342,13 @@ func (c *Client) read(n int) ([][]byte, error) {
 		}
 		m, err = c.conn.Read(c.in[len(c.in):cap(c.in)])
 		if c.in = c.in[:len(c.in)+m]; m == 0 && err != nil {
-			return nil, err
+			return nil, false, err
 		}
 	}
 	if c.size = cmp.Or(size, c.size); len(c.in) == 0 {
 		c.in = nil // an idle connection must not pin a large buffer
 	}
-	return frames, nil
+	return frames, scan.sawText, nil
 }
 
 // simplifyError strips the address from an error of package net, because the caller adds it. If ctx is done, it returns the

@@ -37,6 +37,8 @@ func errReplyType(got byte) error {
 type ReplyScanner struct {
 	// MaxBulk is the maximum length in bytes of a string in a reply. Zero means 2 GB.
 	MaxBulk int
+	// sawText is set once any reply has had an error, or a status that may be free text.
+	sawText bool
 
 	// The state of an incomplete reply. Offsets are relative to its first byte, and all fields are zero between replies.
 
@@ -147,6 +149,7 @@ func (s *ReplyScanner) element(buf []byte) (end, more int, err error) {
 	end = s.pos + len(line) + 3
 	switch kind {
 	case '+', '-', ',', '(':
+		s.sawText = s.sawText || kind == '-' || kind == '+' && !isFixedStatus(line)
 		return end, 0, nil
 	case ':':
 		if _, ok := ParseInt(line); !ok {
