@@ -92,10 +92,11 @@ fuzz: deps ## Run every fuzz target for FUZZTIME
 	@set -e; for pkg in $$(go list ./...); do for f in $$(go test -list '^Fuzz' $$pkg | grep '^Fuzz' || true); do \
 		echo "$$pkg $$f"; go test -run '^$$' -fuzz "^$$f$$" -fuzztime $(FUZZTIME) $$pkg; done; done
 
-bench: build deps ## Benchmark Codis against Redis, twemproxy, HAProxy and Valkey's cluster mode
+bench: build deps ## Benchmark Codis against Redis, twemproxy, HAProxy and Valkey's cluster mode (needs npm)
 	testdata/install.sh nutcracker haproxy
 	testdata/servers.sh bin/servers valkey-9
-	go run ./testdata/bench --codis bin/codis --valkey bin/servers/valkey-9/redis-server $(ARGS)
+	testdata/clients/install.sh "$(CURDIR)/bin/clients" node
+	go run ./testdata/bench --codis bin/codis --bullmq bin/clients --valkey bin/servers/valkey-9/redis-server $(ARGS)
 
 bench-migrate: build deps ## Benchmark slot migration against a MIGRATE loop and Valkey 9 (needs 8 GB; SCALE= skips the large data sets)
 	testdata/servers.sh bin/servers valkey-9

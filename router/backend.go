@@ -98,6 +98,8 @@ type backend struct {
 	// scripts tracks the scripts that the server is known to have.
 	scripts scripts.Loaded
 	users   scriptUsers
+	// isRedis is set once the connection is open, unless the server is Valkey.
+	isRedis bool
 	// transacts is set if the server permits MULTI and EXEC on this connection.
 	transacts bool
 	// events is the notify-keyspace-events value that this pub/sub connection has set on the server.

@@ -50,7 +50,8 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 	roundTrip := b.l.r.cfg.Clock() - began
 	b.clientID = replies[0].Int
 	b.transacts = replies[1].Err() == nil && replies[2].Err() == nil
-	if b.runID, err = fetchRunID(ctx, client); err == nil && withScripts && b.l.r.scripts.Preload(ctx, client, b.runID) != nil {
+	info, err := fetchServerInfo(ctx, client)
+	if b.runID = info["run_id"]; err == nil && withScripts && b.l.r.scripts.Preload(ctx, client, b.runID) != nil {
 		// A script may have exceeded the server's size limits. Reconnect without preloading; ensureLoaded loads scripts on demand.
 		_ = client.Close()
 		return b.connect(ctx, opts, false)
@@ -70,7 +71,7 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 	}
 	return b.l.take(conn, func(c socket) poll.Handler {
 		b.srv.noteRoundTrip(roundTrip)
-		b.markers.echoes = replies[3].Err() == nil
+		b.markers.echoes, b.isRedis = replies[3].Err() == nil, info["valkey_version"] == ""
 		b.opened(c)
 		return b
 	})

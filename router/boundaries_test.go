@@ -17,7 +17,7 @@ func TestFeatureBoundaries(t *testing.T) {
 	fset := token.NewFileSet()
 	for name := range strings.FieldsSeq(`block block_queue discovery hotcache pubsub pubsub_listener script_users
 		monitor scan scripts split tracking tracking_broadcast transaction transaction_split transaction_watch wait
-		locate script_guard script_fence script_sampler transaction_frames transaction_server transaction_slots module_sampler
+		locate script_guard script_acl script_audit script_functions script_history script_lists script_wrap sampler transaction_frames transaction_server transaction_slots module_sampler
 		colocate script_rehearsal transaction_park`) {
 		file, err := parser.ParseFile(fset, name+".go", nil, 0)
 		if err != nil {

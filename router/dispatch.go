@@ -214,7 +214,7 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 		slot = l.table.Placement.Slot(s.db, key) // fast path; excludes the generic family, which has MOVE, DUMP and RESTORE
 	} else {
 		if len(l.keys) == 0 && cmd.RunsScript() {
-			anchor = l.scriptSampler.anchorOf(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args})
+			anchor = l.scriptGuard.anchorOf(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args})
 		}
 		var err error
 		switch slot, err = l.locator.admit(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys, Anchor: anchor}); {
@@ -267,7 +267,7 @@ func (s *session) forwardKeyed(cmd *command.Command, args [][]byte, slot int, sr
 	}
 	if cmd.Flags.Has(command.FlagLearned) && q != nil {
 		if b, err := s.connection(srv, cmd); err == nil {
-			s.l.scriptSampler.sampleModule(s, b, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: s.l.keys})
+			s.l.keySampler.sampleModule(s, b, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: s.l.keys})
 		}
 	}
 }

@@ -59,8 +59,8 @@ func (l *loop) leave(q *request) {
 }
 
 // enterScript counts a script as a write to every hot key, unless it is confined to its slot.
-func (l *loop) enterScript(q *request, r *affinity.Request) {
-	if !q.anyKey && l.scriptSampler.mayWriteAnyKey(r) {
+func (l *loop) enterScript(q *request, plan *scriptPlan) {
+	if !q.anyKey && plan.writesAnyKey {
 		q.anyKey = true
 		l.countSent(q, everySlot)
 	}
@@ -189,7 +189,7 @@ func (s *server) killAll(ctx context.Context, pending []unsettledConn) error {
 		return err
 	}
 	defer client.Close()
-	runID, err := fetchRunID(ctx, client)
+	info, err := fetchServerInfo(ctx, client)
 	if err != nil {
 		return err
 	}
@@ -199,7 +199,7 @@ func (s *server) killAll(ctx context.Context, pending []unsettledConn) error {
 			if err := s.l.r.killFormer(ctx, client); err != nil {
 				return err
 			}
-		case h.runID != runID: // the server has restarted
+		case h.runID != info["run_id"]: // the server has restarted
 		case h.clientID == 0:
 			return errNoClientID
 		default:
@@ -252,17 +252,17 @@ func (r *Router) killFormer(ctx context.Context, client *resp.Client) error {
 	return err
 }
 
-// fetchRunID returns a server's run ID, which changes on restart.
-func fetchRunID(ctx context.Context, client *resp.Client) (string, error) {
+// fetchServerInfo returns INFO server. It has a run_id, which changes on restart.
+func fetchServerInfo(ctx context.Context, client *resp.Client) (resp.Info, error) {
 	reply, err := client.Do(ctx, "INFO", "server")
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	runID := resp.ParseInfo(reply.Text())["run_id"]
-	if runID == "" {
-		return "", fmt.Errorf("%s: INFO: no run_id in the reply", client.Addr())
+	info := resp.ParseInfo(reply.Text())
+	if info["run_id"] == "" {
+		return nil, fmt.Errorf("%s: INFO: no run_id in the reply", client.Addr())
 	}
-	return runID, nil
+	return info, nil
 }
 
 // slotsOf returns the slots of the connection's pending writes.

@@ -94,9 +94,9 @@ type loop struct {
 	hot       *hotCache
 	writes    *hotkeys.WriteCounts
 
-	scriptGuard   scriptGuard
-	scriptSampler scriptSampler
-	watchGate     watchGate
+	scriptGuard scriptGuard
+	keySampler  keySampler
+	watchGate   watchGate
 
 	// Scratch space, valid during one dispatch. current is the request being dispatched.
 	current, frame []byte
@@ -127,7 +127,7 @@ func (l *loop) initFeatures() {
 	l.blocker.l, l.pubsub.l, l.tracker.l, l.splitter.l, l.scripts.l = l, l, l, l, l
 	l.pauses.l, l.closer.l, l.memory.l, l.locator.l, l.colocator.l = l, l, l, l, l
 	l.tracker.broadcast.l = l
-	l.scriptGuard.l, l.scriptSampler.l, l.watchGate.l = l, l, l
+	l.scriptGuard.l, l.keySampler.l, l.watchGate.l = l, l, l
 	l.splitter.picked = make(map[int]picked)
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"encoding/hex"
+	"iter"
 	"math/rand/v2"
 
 	"codis/router/command"
@@ -202,6 +203,21 @@ func (b *backend) unmark(n int) {
 	b.markers.unit = pendingUnit{}
 	for i := range n {
 		b.fifo.at(i).marker = 0
+	}
+}
+
+// awaitedMarkers yields the tokens that masters have yet to return. Every script call in flight has one.
+func (l *loop) awaitedMarkers() iter.Seq[markerToken] {
+	return func(yield func(markerToken) bool) {
+		for _, index := range l.table.Masters {
+			for _, b := range l.servers[index].allConns() {
+				for q := range b.fifo.all() {
+					if q.marker != 0 && !yield(q.marker) {
+						return
+					}
+				}
+			}
+		}
 	}
 }
 

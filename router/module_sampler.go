@@ -15,12 +15,12 @@ const maxModuleArgs, maxModuleArg = 16, 512
 // sampleModule detects undeclared keys in a command that was learned from a server. An argument counts as a key if it names one of
 // the same type as the command's first key. The check is sent on b after the command, so it also sees keys that the command
 // creates.
-func (sa *scriptSampler) sampleModule(s *session, b *backend, r *affinity.Request) {
+func (sa *keySampler) sampleModule(s *session, b *backend, r *affinity.Request) {
 	l := sa.l
 	if _, whole := l.table.Placement.DatabaseSlot(r.DB); whole || !l.table.Limits.SampleScripts || len(r.Keys) == 0 || len(r.Args) == 1+len(r.Keys) || r.DB != b.key.db() {
 		return
 	}
-	schedule := sa.scheduleOf(r, []byte(r.Cmd.Name))
+	schedule := shapeOf(&sa.modules, l.table.Placement, r)
 	if l.now < schedule.next || !sa.affords(schedule) {
 		return
 	}
@@ -33,7 +33,7 @@ func (sa *scriptSampler) sampleModule(s *session, b *backend, r *affinity.Reques
 	}
 	run, db, exists := affinity.NewScriptRun(l.table.Placement, r), r.DB, command.Lookup([]byte("exists"))
 	var own string
-	finish := sa.finisher(s, r)
+	origin := s.origin(r.Cmd)
 	for i, name := range names {
 		name = bytes.Clone(name)
 		b.request(resp.AppendCommand(nil, []byte("TYPE"), name), func(reply []byte) {
@@ -43,7 +43,7 @@ func (sa *scriptSampler) sampleModule(s *session, b *backend, r *affinity.Reques
 				run.Access(&affinity.Request{DB: db, Cmd: exists, Args: [][]byte{nil, name}, Keys: []int{1}})
 			}
 			if i == len(names)-1 {
-				_ = finish(run, true)
+				_, _ = l.colocator.conclude(s, origin, run, true)
 			}
 		})
 	}

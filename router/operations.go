@@ -165,6 +165,19 @@ func (s *session) suspend(cmd *command.Command, state requestState) *request {
 	return q
 }
 
+// repeat discards a request that has had no effect, and dispatches frame in its place. number is the value of s.used.Requests when it was
+// sent. It returns false if the client has sent more since then, which may have run already.
+func (s *session) repeat(q *request, number int64, frame []byte) bool {
+	if q.sess != s || q.muted || s.used.Requests != number+1 || s.inPos < len(s.in) || s.pause != 0 || s.l.closer.draining {
+		return false
+	}
+	s.releaseInput(0)
+	s.in, s.waitsSince, s.shown, q.muted = s.l.pool.Append(nil, frame), s.l.now, true, true
+	s.l.complete(q, []byte(okText))
+	s.unpause(0)
+	return true
+}
+
 // wake completes a suspended request and resumes its session, if that is still open.
 func (l *loop) wake(q *request, reply []byte) {
 	s, reason := q.sess, q.pauseReason()
@@ -245,19 +258,16 @@ func (b *backend) sendInternal(frame string) {
 
 // rewrite describes how to modify a client's command before it is sent, and how to convert the server's reply back.
 type rewrite struct {
-	// load is sent before the command, and frame is sent instead of it. Either may be nil.
-	load, frame []byte
+	// frame, if not nil, is sent instead of the command.
+	frame []byte
 	// finish converts the server's reply to the client's.
 	finish func(reply []byte) []byte
 }
 
-// prepare sends what must precede a command, and returns the frame to send. w may be nil.
-func (w *rewrite) prepare(b *backend, original []byte) []byte {
+// frameFor returns the frame to send for a command. w may be nil.
+func (w *rewrite) frameFor(original []byte) []byte {
 	if w == nil || w.frame == nil {
 		return original
-	}
-	if w.load != nil {
-		b.sendInternal(string(w.load))
 	}
 	return w.frame
 }

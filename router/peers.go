@@ -14,11 +14,12 @@ import (
 
 // Queries between nodes, see Config.AskNodes. A node returns an empty reply to a query that its version does not know.
 const (
-	queryScript     = "SCRIPT"  // returns the text of the script with the given SHA1
-	queryScripts    = "SCRIPTS" // merges a batch of scripts; with a further argument, also returns all of the node's own
-	queryForget     = "FORGET"  // flushes the script cache; older versions omit the time of the flush
-	queryClient     = "CLIENT"  // runs CLIENT LIST, KILL or UNBLOCK for the node's clients
-	queryMonitor    = "MONITOR" // returns the new lines of the given subscription
+	queryScript     = "SCRIPT"    // returns the text of the script with the given SHA1
+	queryScripts    = "SCRIPTS"   // merges a batch of scripts; with a further argument, also returns all of the node's own
+	queryForget     = "FORGET"    // flushes the script cache; older versions omit the time of the flush
+	queryFunctions  = "FUNCTIONS" // announces a change of the functions, by its ID; with a further argument, its end
+	queryClient     = "CLIENT"    // runs CLIENT LIST, KILL or UNBLOCK for the node's clients
+	queryMonitor    = "MONITOR"   // returns the new lines of the given subscription
 	queryEndMonitor = "ENDMONITOR"
 )
 
@@ -87,6 +88,10 @@ func (r *Router) Answer(query [][]byte) []byte {
 	case name == queryForget:
 		at, _ := strconv.ParseInt(string(slices.Concat(args...)), 10, 64)
 		r.scripts.FlushAt(at)
+	case name == queryFunctions && len(args) == 1:
+		return r.beginFunctionChange(ctx, string(args[0]))
+	case name == queryFunctions && len(args) == 2:
+		r.functionChanges.set(string(args[0]), 0, r.cfg.Clock())
 	case name == queryClient && len(args) >= 2:
 		return r.answerClientCommand(ctx, args)
 	case name == queryMonitor && len(args) == 1:

@@ -152,14 +152,15 @@ type Router struct {
 	nodes       atomic.Pointer[nodes]
 	masterNames masterNames
 	// clients counts the open connections, and nextLoop distributes them. nextID numbers the queries to other nodes.
-	clients   atomic.Int64
-	clientIDs clientIDs
-	nextLoop  atomic.Int64
-	nextID    atomic.Int64
-	scripts   scripts.Cache
-	samples   masterinfo.Sampler
-	commands  catalog.Learner
-	monitors  monitor.Feed
+	clients         atomic.Int64
+	clientIDs       clientIDs
+	nextLoop        atomic.Int64
+	nextID          atomic.Int64
+	scripts         scripts.Cache
+	functionChanges functionChanges
+	samples         masterinfo.Sampler
+	commands        catalog.Learner
+	monitors        monitor.Feed
 
 	// affinities records which keys of different slots are used together.
 	affinities *affinity.Recorder

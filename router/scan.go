@@ -231,14 +231,17 @@ func (s *session) keyspaceReply(db int, cmd *command.Command, args [][]byte) fun
 }
 
 func (s *session) prepareKeyspace(db int, cmd *command.Command, args [][]byte) (func(context.Context) ([]byte, error), error) {
+	return s.keyReader(db).Prepare(s.l.table, cmd, args)
+}
+
+func (s *session) keyReader(db int) keyscan.Reader {
 	r := s.l.r
-	reader := keyscan.Reader{
+	return keyscan.Reader{
 		Table: func() *routing.Table { return r.table.Load().ForDatabase(db) },
 		DB:    db, Dial: r.dialTool, Stable: scannable, NoOwner: s.l.noOwner,
 		Reserve: func(n int64) bool { return r.budget.reserve(n, r.MemoryBudget()/4*3) },
 		Release: func(n int64) { r.budget.used.Add(-n) },
 	}
-	return reader.Prepare(s.l.table, cmd, args)
 }
 
 // scannable reports whether each slot's keys are on one known master.

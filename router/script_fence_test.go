@@ -2,126 +2,14 @@ package router
 
 import (
 	"fmt"
-	"maps"
-	"math/rand/v2"
-	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"codis/raftstore/topology"
 	"codis/router/internal/scripts"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 )
-
-// everyKind has a rule of each kind that places keys.
-var everyKind = []topology.Rule{
-	{Name: "exact", DB: new(0), Kind: topology.RuleExact, Prefixes: []string{topology.ExactKey([]byte("e1")), topology.ExactKey([]byte("user:1:x"))}, Slot: 3},
-	jobsRule,
-	{Name: "one", DB: new(1), Slot: 500},
-	{Name: "users", DB: new(0), Kind: topology.RuleObject, Prefixes: []string{"user:"}, Separator: ":"},
-}
-
-// scriptForms are the ways in which a generated script runs its commands. Each takes their Lua arguments.
-var scriptForms = map[string]string{
-	"call":           "redis.call(%s)",
-	"function":       "redis.call(%s)",
-	"function pcall": "redis.pcall(%s)",
-	"pcall":          "redis.pcall(%s)",
-	"caught":         "select(2, pcall(redis.call, %s))",
-	"indirect":       "redis['call'](unpack({%s}))",
-	"global":         "_G.redis.call(%s)",
-}
-
-// A generated script either gets the reply and the effect that it has on Redis, or an error. It never writes a key on the wrong server.
-func TestCheckedScriptsMatchRedisOrFail(t *testing.T) {
-	resptest.Long(t)
-	t.Parallel()
-	resptest.Needs(t, 7, 0)
-	r, servers := newCluster(t, 3, Config{Loops: 1})
-	setRules(r, everyKind...)
-	p := &pair{t, dialWire(t, r), dialAddr(t, resptest.StartRedis(t).Addr)}
-	families := [][]string{{"a", "{a}x", "x{a}"}, {"q:1", "q:2", "x{q:3}"}, {"user:1", "user:1:y", "{user:1}z"}, {"e1", "user:1:x"}, {"b", "user:2", "user:10", "{e1}", "17"}}
-	all := slices.Concat(families...)
-	templates := []string{"get K", "incr K", "del K K", "exists K K K", "mset K 1 K 2", "mget K K", "copy K K replace", "renamenx K K", "object refcount K",
-		"bitop or K K K", "sintercard 2 K K", "copy K K db 2 replace", "#keys q:*", "#keys {a}*", "#keys *", "dbsize", "select 2", "select 0"}
-	random, outcomes := rand.New(rand.NewPCG(1, 1)), map[string]int{}
-	for i := range 500 {
-		fill := []string{"MSET"}
-		for n, key := range all {
-			fill = append(fill, key, fmt.Sprint(100+n))
-		}
-		for _, line := range [][]string{{"SELECT", "2"}, append([]string{"DEL"}, all...), {"SELECT", "0"}, fill} {
-			p.routed.do(line...)
-			p.plain.do(line...)
-		}
-		family, form := families[random.IntN(len(families)-1)], slices.Sorted(maps.Keys(scriptForms))[i%len(scriptForms)]
-		var body strings.Builder
-		for n := range 1 + random.IntN(3) {
-			text, counts := strings.CutPrefix(templates[random.IntN(len(templates))], "#")
-			args := strings.Fields(text)
-			for at, arg := range args {
-				if arg == "K" && random.IntN(8) == 0 {
-					arg = all[random.IntN(len(all))]
-				} else if arg == "K" {
-					arg = family[random.IntN(len(family))]
-				}
-				args[at] = "'" + arg + "'"
-			}
-			call := fmt.Sprintf(scriptForms[form], strings.Join(args, ","))
-			if counts {
-				call = "#" + call
-			}
-			fmt.Fprintf(&body, "r[%d] = %s ", n+1, call)
-		}
-		script := "local r = {} " + body.String() + "return r"
-		call := []string{"EVAL", script, "1", family[0]}
-		switch {
-		case strings.HasPrefix(form, "function"):
-			p.same("FUNCTION", "LOAD", "REPLACE", fmt.Sprintf("#!lua name=lib\nredis.register_function('f%d', function() %s end)", i, script))
-			call[0], call[1] = "FCALL", fmt.Sprint("f", i)
-		case i%4 == 1:
-			p.same("SCRIPT", "LOAD", script)
-			call[0], call[1] = "EVALSHA", scripts.SHA([]byte(script))
-		}
-		_ = r.eachLoop(t.Context(), func(l *loop) { l.scriptSampler.paidUntil = int64(i%5) << 60 }) // rehearsals would hide the fence
-		for _, w := range []*wire{p.routed, p.plain} {
-			_ = w.conn.SetDeadline(time.Now().Add(testTimeout)) // the timeout applies to each script
-		}
-		got := p.routed.do(call...)
-		if got[0] == '-' && (strings.Contains(got, "CROSSSLOT") || strings.Contains(got, "script-keys check")) {
-			outcomes[form+" failed"]++
-		} else if outcomes[form+" ran"]++; got != p.plain.do(call...) && got[0] != '-' {
-			t.Fatalf("%q: got %q, which is not Redis's reply", script, got)
-		} else {
-			for _, db := range []string{"2", "0"} {
-				p.same("SELECT", db)
-				p.same(append([]string{"MGET"}, all...)...)
-			}
-		}
-		for _, db := range []string{"2", "0"} {
-			p.routed.do("SELECT", db)
-			if stored, visible := storedKeys(t, servers, db), p.routed.do(append([]string{"EXISTS"}, all...)...); visible != fmt.Sprintf(":%d\r\n", stored) {
-				t.Fatalf("%q on %q: database %s has %d keys, but clients see %q", script, family[0], db, stored, visible)
-			}
-		}
-	}
-	for outcome, n := range outcomes {
-		if n < 10 || len(outcomes) != 2*len(scriptForms) {
-			t.Fatalf("%s is too rare: %v", outcome, outcomes)
-		}
-	}
-}
-
-func storedKeys(t *testing.T, servers []*resptest.Server, db string) (n int) {
-	for _, server := range servers {
-		var keys int
-		_, _ = fmt.Sscanf(resp.ParseInfo(server.Do(t, "INFO", "keyspace"))["db"+db], "keys=%d", &keys)
-		n += keys
-	}
-	return n
-}
 
 func TestStoppedScriptExplainsItself(t *testing.T) {
 	resptest.Race(t)
@@ -134,11 +22,12 @@ func TestStoppedScriptExplainsItself(t *testing.T) {
 		w.wantReply(":1\r\n", "EVAL", limiter, "1", "rate:7", "7")
 	}
 	got := w.do("EVAL", limiter, "1", "rate:7", "7")
-	for _, part := range []string{"-CROSSSLOT", `undeclared key "ban:7"`, "run CODIS.COLOCATE ADD ban PREFIX ban: PREFIX rate:", stoppedText} {
+	for _, part := range []string{"-CROSSSLOT", `undeclared key "ban:7"`, "run CODIS.COLOCATE ADD ban PREFIX ban: PREFIX rate:", unwrittenText} {
 		if !strings.Contains(got, part) {
 			t.Errorf("%q lacks %q", got, part)
 		}
 	}
+	w.wantReply(bulk("50"), "GET", "rate:7")
 	w.wantPart("CROSSSLOT the script runs FLUSHALL", "EVAL", "redis.call('flushall')", "1", "k")
 	w.wantPart("-CROSSSLOT the script uses the keys that start with \"page:\"", "EVAL", "return redis.call('scan', 0, 'match', 'page:*')", "0")
 
@@ -160,25 +49,189 @@ func TestPcallHidesNoDenial(t *testing.T) {
 	r, _ := newCluster(t, 2, Config{Loops: 1}, "colocate", "suggest")
 	w := dialWire(t, r)
 	// No rehearsal reaches the branch, because it depends on the call's own write.
-	const body = "redis.call('set', KEYS[1], ARGV[1]) if redis.call('get', KEYS[1]) == 'far' then %s end redis.call('del', KEYS[1]) return 1"
-	w.wantPart("lib", "FUNCTION LOAD", "#!lua name=lib\nredis.register_function('f', function(KEYS, ARGV) "+fmt.Sprintf(body, "redis.pcall('set', 'ban', 1)")+" end)")
+	const body = "if redis.call('append', KEYS[1], ARGV[1]) == #'far' then %s end redis.call('del', KEYS[1]) return 1"
+	caught := fmt.Sprintf(body, "redis.pcall('set', 'ban', 1)")
+	w.wantPart("plain", "FUNCTION LOAD", libraryOf("plain", caught))
+	w.wantPart("stateful", "FUNCTION LOAD", libraryOf("stateful", keepsState+caught))
+	key := "k"
 	for _, protocol := range []string{"2", "3"} {
 		w.do("HELLO", protocol)
-		for _, call := range [][]string{{"FCALL", "f"}, {"EVAL", fmt.Sprintf(body, "pcall(_G.redis.call, 'keys', 'b*')")}} {
+		for _, call := range [][]string{{"FCALL", "plain"}, {"FCALL", "stateful"}, {"EVAL", fmt.Sprintf(body, "repeat until pcall(_G.redis.call, 'keys', 'b*')")}} {
 			for range 3 {
-				w.wantReply(":1\r\n", call[0], call[1], "1", "k", "near")
-				if got := w.do(call[0], call[1], "1", "k", "far"); !strings.HasPrefix(got, ignoredDenialText) {
-					t.Fatalf("%s: got %q", call[0], got)
+				key += "k"
+				w.wantReply(":1\r\n", call[0], call[1], "1", key, "near")
+				if got := w.do(call[0], call[1], "1", key, "far"); !strings.HasPrefix(got, "-CROSSSLOT") || !strings.Contains(got, "writes remain") {
+					t.Fatalf("%.20s: got %q", call[1], got)
 				}
+				w.do("DEL", key)
+				w.wantPart("this call was not run", call[0], call[1], "1", key, "far")
+				w.wantReply(":0\r\n", "EXISTS", key)
+				key += "k"
 				w.do("MULTI")
-				w.do(call[0], call[1], "1", "k", "far")
-				w.do(call[0], call[1], "1", "k", "near")
-				if got := w.do("EXEC"); !strings.HasPrefix(got, "*2\r\n"+ignoredDenialText) || !strings.HasSuffix(got, "\r\n:1\r\n") {
-					t.Fatalf("%s in a transaction: got %q", call[0], got)
+				w.do(call[0], call[1], "1", key, "far")
+				w.do(call[0], call[1], "1", key, "near")
+				if got := w.do("EXEC"); !strings.HasPrefix(got, "*2\r\n-CROSSSLOT") || !strings.HasSuffix(got, "\r\n:1\r\n") {
+					t.Fatalf("%.20s in a transaction: got %q", call[1], got)
 				}
 			}
 		}
 	}
 	w.wantPart("OK", "SET far:1 one")
 	w.wantReply(bulk("one"), "EVAL", "local ok, r = pcall(_G.redis.call, 'get', ARGV[1]) return ok and r or 'miss'", "0", "far:1")
+}
+
+// keepsState starts the body of a function that cannot run as a script.
+const keepsState = "calls = calls + 1 "
+
+// libraryOf returns a library with one function of the same name.
+func libraryOf(name, body string) string {
+	return fmt.Sprintf("#!lua name=%s\nlocal calls = 0\nredis.register_function('%[1]s', function(KEYS, ARGV) %s\nend)", name, body)
+}
+
+// checked is a router that checks scripts, with a rule for the prefix q:, and a plain server.
+type checked struct {
+	pair
+	r       *Router
+	servers []*resptest.Server
+}
+
+func newChecked(t *testing.T) *checked {
+	resptest.EveryServer(t)
+	t.Parallel()
+	resptest.Needs(t, 7, 0)
+	r, servers := newCluster(t, 2, Config{Loops: 1})
+	setRules(r, jobsRule)
+	return &checked{pair{t, dialWire(t, r), dialAddr(t, resptest.StartRedis(t).Addr)}, r, servers}
+}
+
+// stat returns the sum of an INFO field over the servers, or that of a command's calls.
+func (c *checked) stat(t *testing.T, field string) (sum int) {
+	for _, server := range c.servers {
+		var n int
+		_, _ = fmt.Sscanf(strings.TrimPrefix(resp.ParseInfo(server.Do(t, "INFO", "everything"))[field], "calls="), "%d", &n)
+		sum += n
+	}
+	return sum
+}
+
+func TestProvenCallsAreForwardedUnchanged(t *testing.T) {
+	c := newChecked(t)
+	for i, body := range []string{
+		"local key = KEYS[1] if redis.call('incr', key) == 1 then redis.call('expire', key, 100) end -- load the workers",
+		"for i = 1, 30 do redis.call('hset', KEYS[1] .. ':' .. i, 'f', ARGV[1]) end",
+		"while true do local ok, job = pcall(redis.call, 'lpop', KEYS[1] .. 'list') if not job then return end end",
+	} {
+		name := fmt.Sprint("f", i)
+		c.same("FUNCTION", "LOAD", libraryOf(name, keepsState+body))
+		c.same("RPUSH", "{k}list", "a", "b")
+		c.same("EVAL", body, "1", "{k}", "v")
+		c.same("FCALL", name, "1", "{k}", "v")
+	}
+	for field, want := range map[string]int{"cmdstat_eval": 3, "cmdstat_fcall": 3, "cmdstat_eval_ro": 0, "cmdstat_auth": 0, "number_of_cached_scripts": 3} {
+		if got := c.stat(t, field); got != want {
+			t.Errorf("%s is %d, want %d", field, got, want)
+		}
+	}
+}
+
+func TestRehearsalsAreBoundedAndStop(t *testing.T) {
+	c := newChecked(t)
+	const move = "local due = redis.call('zrangebyscore', KEYS[1], 0, 9) if #due == 0 then return true end redis.call('zrem', KEYS[1], due[1]) redis.call('rpush', 'q:' .. due[1], 1)"
+	for _, loop := range []string{"repeat until step()", "repeat until select(2, pcall(step)) == true", "repeat until select(2, xpcall(step, type)) == true",
+		"repeat until select(2, coroutine.resume(coroutine.create(step))) == true", "repeat until select(2, _G.pcall(step)) == true"} {
+		before := c.stat(t, "cmdstat_eval_ro") + c.stat(t, "cmdstat_evalsha_ro")
+		for range 20 {
+			c.same("ZADD", "q:due", "1", "a", "2", "b")
+			c.same("EVAL", "local function step() "+move+" end "+loop, "1", "q:due")
+		}
+		c.same("LLEN", "q:a")
+		if n := c.stat(t, "cmdstat_eval_ro") + c.stat(t, "cmdstat_evalsha_ro") - before; n != firstRehearsals/costlyRehearsal {
+			t.Errorf("%s: %d rehearsals", loop, n)
+		}
+	}
+}
+
+func TestRehearsalHasTheCallersPermissions(t *testing.T) {
+	c := newChecked(t)
+	changeState(c.r, func(s *topology.State) { s.Users = map[string]string{"shop": "on nopass ~shop:* +get +eval +fcall"} })
+	const body = "return redis.call('get', 'shop:' .. redis.call('get', 'billing:current'))"
+	c.same("FUNCTION", "LOAD", libraryOf("f", body))
+	c.same("SET", "billing:current", "secret")
+	c.routed.wantPart("OK", "AUTH shop x")
+	for _, call := range [][]string{{"EVAL", body, "0"}, {"EVAL", body, "1", "shop:1"}, {"FCALL", "f", "0"}, {"FCALL", "f", "1", "shop:1"}} {
+		if got := c.routed.do(call...); !isKeyDenial([]byte(got)) || strings.Contains(got, "secret") {
+			t.Errorf("%q: got %q", call, got)
+		}
+	}
+	if got := c.r.Affinities(t.Context()); len(got) > 0 {
+		t.Errorf("recorded %v", got)
+	}
+}
+
+func TestScriptListsAllKeysOrFails(t *testing.T) {
+	c := newChecked(t)
+	const keys, scan = "return #redis.call('keys', ARGV[1])", "return #redis.call('scan', 0, 'count', 1000, 'match', ARGV[1])[2]"
+	c.same("FUNCTION", "LOAD", libraryOf("f", keepsState+keys))
+	c.same("MSET", "q:1:a", "1", "q:2:a", "1")
+	for _, call := range [][]string{{"EVAL", keys, "1", "q:"}, {"EVAL", scan, "0"}, {"FCALL", "f", "1", "q:"}} {
+		for range 2 * firstRehearsals {
+			c.same(append(call, "q:*")...)
+		}
+		c.routed.send("SET q:{x}:b 1\r\n" + frameOf(append(call, "q:*")...))
+		c.routed.wantNext(okText)
+		c.routed.wantNextPart("CODIS.COLOCATE ADD db0 DB 0")
+		c.same(append(call, "q:*:a")...)
+		c.routed.wantPart(":1", "DEL q:{x}:b")
+	}
+	const sort = "-- load the workers\n--[== by weight\nreturn redis.pcall('sort', KEYS[1], 'by', 'q:*:a', 'get', 'q:*:a')"
+	c.same("RPUSH", "q:ids", "1", "2")
+	c.same("EVAL", sort, "1", "q:ids")
+	c.same("RPUSH", "q:ids", "{x}")
+	c.routed.wantPrefix("-CROSSSLOT", "EVAL", sort, "1", "q:ids")
+}
+
+func TestScriptReadsAreTracked(t *testing.T) {
+	c := newChecked(t)
+	resptest.Needs(t, 8, 1)
+	const body = "return redis.call('get', KEYS[1] .. ':price')"
+	c.same("FUNCTION", "LOAD", libraryOf("f", body))
+	w := dialKind(t, c.r, "tracked")
+	for _, mode := range []string{"check", "warn", "deny", "allow"} {
+		c.r.SetState(withSettings(t, c.r.state, "script-keys", mode))
+		for _, frames := range []string{frameOf("EVAL", body, "1", "{a}"), "FCALL f 1 {a}\r\n", "MULTI\r\nFCALL f 1 {a}\r\nEXEC\r\n"} {
+			for w.send(frames + "PING\r\n"); w.read() != "+PONG\r\n"; {
+			}
+			c.same("SET", "{a}:price", mode)
+			w.wantNext(string(invalidation([]string{"{a}:price"})))
+		}
+	}
+}
+
+func TestOneOffScriptsLeaveNoWrappers(t *testing.T) {
+	c := newChecked(t)
+	for i := range 100 {
+		c.same("EVAL", fmt.Sprintf("%s return redis.call('incrby', KEYS[1], %d)", unprovable, i), "1", "k")
+	}
+	if n := c.stat(t, "number_of_cached_scripts"); n > 2 {
+		t.Errorf("the servers keep %d scripts", n)
+	}
+}
+
+func TestCheckedFunctionRepliesLikeRedis(t *testing.T) {
+	c := newChecked(t)
+	c.same("SET", "k", "text")
+	for _, body := range []string{"return {#KEYS, ARGV}", "\nredis.call('incr', KEYS[1])", "error('mine')", "return {pcall(function() error('mine') end)}",
+		"return redis.call('incr', KEYS[1])", keepsState + "return calls", "return redis.error_reply('MY error')"} {
+		c.same("FUNCTION", "LOAD", "REPLACE", libraryOf("Fn", unprovable+body)+" -- "+strings.Repeat("x", minCachedBytes))
+		for range minCachedCalls + 1 {
+			c.same("FCALL", "fN", "1", "k", "a")
+		}
+		for _, server := range c.servers {
+			server.Do(t, "SCRIPT", "FLUSH")
+		}
+		c.same("FCALL", "Fn", "1", "k")
+		c.same("FCALL_RO", "Fn", "1", "k")
+	}
+	c.same("FUNCTION", "DELETE", "Fn")
+	c.same("FCALL", "Fn", "1", "k")
 }

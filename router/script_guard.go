@@ -3,26 +3,35 @@ package router
 import (
 	"bytes"
 	"cmp"
-	"fmt"
+	"hash/maphash"
 	"slices"
 
 	"codis/raftstore/topology"
 	"codis/router/acl"
 	"codis/router/affinity"
 	"codis/router/command"
-	"codis/router/resp"
+	"codis/router/internal/analysis"
+	"codis/router/internal/scripts"
 )
 
-// A script that needs limits runs as an ACL user on the server, which checks each of its commands (COMMANDS N6):
-//
-//	ACL SETUSER user on password [keys] │ AUTH user │ the script │ AUTH as before │ marker
-//
-// The first command recreates a deleted user without permissions, so the script fails instead of running unrestricted. From Redis 7.2,
-// a failed AUTH in a pipeline gets no reply, which the marker reveals.
+// A script call takes three steps (COMMANDS N8): package analysis examines its code once, scripts.Decide says how the call runs, and
+// scriptGuard.prepare carries that out.
 
-// scriptGuard restricts a loop's scripts according to the caller's ACL and the cluster settings, including script-keys deny.
+const (
+	noScriptText   = "-NOSCRIPT No matching script. Please use EVAL.\r\n"
+	noFunctionText = "-ERR Function not found\r\n"
+)
+
+// scriptGuard keeps a loop's scripts within their slots, the caller's ACL and the cluster settings.
 type scriptGuard struct {
-	l *loop
+	l     *loop
+	known knownScripts
+	// functions is the list that any server has sent last. It only serves to route calls without keys.
+	functions map[string]*knownFunction
+	// nonce is scripts.Plan.Nonce.
+	nonce string
+	// scope is scratch space.
+	scope topology.Scope
 	// password is shared by all script users, and hash is the ACL rule that sets it.
 	password, hash string
 	// failure is the last error in defining a user.
@@ -37,8 +46,75 @@ type scriptPlan struct {
 	rewrite *rewrite
 	// audit, if not nil, must get its replies before rewrite does.
 	audit *aclAudit
-	// sampled is set if rewrite is a sample, which is not taken again when a transaction has had to wait.
+	// call is set if the script runs in a wrapper.
+	call *scriptCall
+	// sampled is set if the call is a sample. It stays one when its transaction has had to wait.
 	sampled bool
+	// writesAnyKey is set if the call could change a hot key outside its slot.
+	writesAnyKey bool
+}
+
+// scriptCall is one call of a script or function. Request and scope are valid only during dispatch; see keep.
+type scriptCall struct {
+	*affinity.Request
+	g *scriptGuard
+	s *session
+	b *backend
+
+	script *knownScript
+	entry  *analysis.Entry
+	// function is nil for a script.
+	function *knownFunction
+	scope    topology.Scope
+	history  *history
+	shape    *shape
+	// waited is nil unless the call has had to wait.
+	waited *waitedCall
+
+	plan scripts.Plan
+	// again is set if the reply shows that the call has had no effect, and may succeed if it is repeated.
+	again *waitedCall
+}
+
+// waitedCall is what a session keeps about a call while its request waits.
+type waitedCall struct {
+	rehearsal
+	listing
+	// failure, if not nil, is the reply to the call.
+	failure []byte
+	// repeats is the number of times that the call was stopped before its first write.
+	repeats int
+}
+
+var callSeed = maphash.MakeSeed()
+
+// callID identifies the calls with the same arguments.
+func callID(r *affinity.Request) uint64 {
+	id := uint64(r.DB)
+	for _, arg := range r.Args[1:] {
+		id = id*31 + maphash.Bytes(callSeed, arg)
+	}
+	return id
+}
+
+// isFunction reports whether a script call is FCALL or FCALL_RO.
+func isFunction(r *affinity.Request) bool {
+	return r.Cmd.Flags&(command.FlagScript|command.FlagScriptText) == 0
+}
+
+// scriptMode returns what script-keys means for the current table.
+func (l *loop) scriptMode() scripts.Mode {
+	switch t := l.table; {
+	case t.Limits.ConfineScripts:
+		return scripts.Deny
+	case !t.Limits.SampleScripts:
+		return scripts.Allow
+	case t.Limits.CheckScripts && (!t.OneGroup || len(t.Mixed) > 0):
+		return scripts.Check
+	case !t.OneGroup && l.r.automatic():
+		return scripts.Warn
+	}
+	return scripts.Watch
 }
 
 // run sends a script call.
@@ -53,7 +129,6 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 	if ready, taken := g.prepare(s, b, cmd, r, &plan); !ready {
 		return taken
 	}
-	frame = plan.rewrite.prepare(b, frame)
 	if cmd.Flags.Has(command.FlagScript) {
 		l.scripts.ensureLoaded(b, r.Args[1])
 	}
@@ -61,24 +136,21 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 	if slot != noSlot {
 		l.enter(q, slot)
 	}
-	l.enterScript(q, r)
+	l.enterScript(q, &plan)
 	if plan.audit != nil {
 		b.request(aclLogFrame, plan.audit.start).setup = true
 	}
-	if plan.login == nil {
-		b.sendCommand(q, cmd, frame)
-	} else {
-		for _, step := range plan.login {
-			b.sendUnmarked(l.newInternal(func([]byte) {}), step)
-		}
-		b.sendUnmarked(q, frame)
-		b.sendUnmarked(l.newInternal(func(reply []byte) { checkLogout(b, reply) }), appendLogout(nil, b))
-		b.mark(len(plan.login) + 2)
-	}
-	if w, audit := plan.rewrite, plan.audit; audit != nil {
-		audit.follow(b, q, w)
+	sendAs(b, plan.login, q, plan.rewrite.frameFor(frame))
+	if w, c, number := plan.rewrite, plan.call, s.used.Requests; plan.audit != nil {
+		plan.audit.follow(b, q, w)
 	} else if w != nil {
-		q.then = func(l *loop, q *request, reply []byte) { l.complete(q, w.finish(reply)) }
+		q.kept = len(w.frame)
+		l.memory.state += int64(q.kept)
+		q.then = func(l *loop, q *request, reply []byte) {
+			if reply = w.finish(reply); c == nil || !c.repeat(q, number) {
+				l.complete(q, reply)
+			}
+		}
 	}
 	if s.tracking != nil {
 		l.tracker.track(s, q, srv, s.tracking.keysOf(cmd, r.Args, r.Keys))
@@ -89,134 +161,168 @@ func (g *scriptGuard) run(s *session, r *affinity.Request, slot int, srv *server
 // prepare performs the steps that must precede a script call, and completes its plan. cmd is the call or EXEC. If ready is false, the
 // caller must stop and return taken as its result.
 func (g *scriptGuard) prepare(s *session, b *backend, cmd *command.Command, r *affinity.Request, plan *scriptPlan) (ready, taken bool) {
-	l, limits, sampler := g.l, &g.l.table.Limits, &g.l.scriptSampler
-	if r.Cmd.Flags.Has(command.FlagScript) && !l.scripts.find(s, b, r.Args[1]) {
+	l, c := g.l, &scriptCall{Request: r, g: g, s: s, b: b}
+	now := scripts.Situation{Mode: l.scriptMode(), Function: isFunction(r), Tracked: s.tracking != nil && s.tracking.wanted(), Due: plan.sampled}
+	*plan = scriptPlan{sampled: plan.sampled}
+	switch missing, ready := c.findCode(&now); {
+	case !ready:
 		return false, false
+	case missing != "" && now.Mode == scripts.Check: // it must not run unchecked if it is being loaded right now
+		plan.rewrite = constantReply([]byte(missing))
+		return true, false
 	}
-	if ready, taken := sampler.rehearse(s, b, cmd, r); !ready {
+	c.assess(&now)
+	d := scripts.Decide(now)
+	if ready, taken := c.await(cmd, now, d); !ready {
 		return false, taken
 	}
-	role, checks := scriptRole{caller: cmp.Or(s.login.account, acl.Unrestricted), confined: limits.ConfineScripts}, l.checksScripts()
-	if checks {
-		if plan.rewrite, role.confined, ready = sampler.fence(s, b, r); !ready {
-			return false, false
-		}
-	}
+	role := scriptRole{caller: c.caller(), confined: d.Confine}
 	user, ready, taken := g.userOf(s, b, cmd, role)
 	if !ready {
 		return false, taken
 	}
-	switch plan.login, plan.audit = g.login(s, r, role, user), nil; {
-	case role.confined && checks:
-		plan.rewrite, plan.audit = sampler.explainConfined(s, b, r, user)
-	case role.confined:
-		plan.rewrite = &rewrite{finish: explainDenial}
-	case !checks && !plan.sampled:
-		plan.rewrite, ready = sampler.start(s, b, r)
+	var rules []string
+	if d.Confine {
+		rules = c.confinement(role.caller)
 	}
-	plan.sampled = !checks && plan.rewrite != nil
-	return ready, false
-}
-
-// scriptRole determines the ACL user of a script call.
-type scriptRole struct {
-	caller *acl.User
-	// confined is set if each call gets its own key patterns.
-	confined bool
-}
-
-// userOf returns the server user for a role, or "" if it needs none. ready and taken are as for prepare.
-func (g *scriptGuard) userOf(s *session, b *backend, cmd *command.Command, role scriptRole) (name string, ready, taken bool) {
-	l, limits := g.l, &g.l.table.Limits
-	if limits.Flush && limits.DumpRestore && !role.confined && role.caller.Free() {
-		return "", true, false
-	}
-	user := b.users.byRole[role.key()]
-	known := user.until > 0 && user.generation == l.table.Generation
-	if !known || l.now >= user.until {
-		if step := fmt.Sprint("user ", b.srv.Addr, " ", l.table.Generation, role.confined); !s.hasDone(step) {
-			g.refresh(b, role, s.awaitStep(step))
-			return "", false, false
-		}
+	plan.login = g.login(user, rules)
+	plan.writesAnyKey = now.Mode <= scripts.Warn && now.Writes && now.Reach > analysis.Inside
+	c.account(now, d, plan)
+	if d.Wraps() {
+		plan.call, plan.rewrite = c, c.wrap(d)
 	}
 	switch {
-	case known:
-		return user.name, true, false
-	case g.failure == nil:
-		s.failAt(cmd, b.srv, errBackendUnproven)
-	default:
-		s.respond(cmd, g.failure)
+	case d.Confine && now.Mode == scripts.Check:
+		plan.audit = &aclAudit{user: user, caller: role.caller}
+		plan.rewrite = c.audited(plan.audit)
+	case d.Confine:
+		plan.rewrite = plan.rewrite.then(explainDenial)
+	case d.Unchecked:
+		plan.rewrite = plan.rewrite.then(unchecked(l, r.Script()))
 	}
-	return "", false, true
+	if d.Invalidate {
+		plan.rewrite = plan.rewrite.then(func(reply []byte) []byte { c.track(&scripts.Report{Partial: true}); return reply })
+	}
+	return true, false
 }
 
-// login returns the commands that switch to a call's server user, if it has one.
-func (g *scriptGuard) login(s *session, r *affinity.Request, role scriptRole, user string) [][]byte {
-	if user == "" {
-		return nil
+// then returns a rewrite that converts the reply further. w may be nil.
+func (w *rewrite) then(convert func([]byte) []byte) *rewrite {
+	if w == nil {
+		return &rewrite{finish: convert}
 	}
-	set := []string{"ACL", "SETUSER", user, "on", g.hash}
-	if role.confined {
-		set = append(append(set, "resetkeys"), slotRules(role.caller, g.l.table.Placement, r, s.rehearsals[callID(r)])...)
-	}
-	if role.confined && g.l.table.Limits.CheckScripts {
-		set = append(set, g.l.scriptSampler.commandRules(s, r)...)
-	}
-	return [][]byte{resp.AppendCommandStrings(nil, set...), resp.AppendCommandStrings(nil, "AUTH", user, g.password)}
+	return &rewrite{w.frame, func(reply []byte) []byte { return convert(w.finish(reply)) }}
 }
 
-// slotRules returns the ACL key rules that confine a call. They allow the keys that the caller may access and that are in its scope.
-// rehearsed may be nil.
-func slotRules(caller *acl.User, p *topology.Placement, r *affinity.Request, rehearsed *rehearsal) []string {
-	if _, whole := p.DatabaseSlot(r.DB); whole {
-		return caller.ServerKeyRules()
+func (c *scriptCall) caller() *acl.User { return cmp.Or(c.s.login.account, acl.Unrestricted) }
+
+func (c *scriptCall) inputs() analysis.Call {
+	return analysis.Call{Keys: c.Args[3 : 3+len(c.Keys)], Args: c.Args[3+len(c.Keys):]}
+}
+
+// findCode sets the call's code. missing is the error if the server does not have it. If ready is false, the session is paused.
+func (c *scriptCall) findCode(now *scripts.Situation) (missing string, ready bool) {
+	l, bySHA := c.g.l, c.Cmd.Flags.Has(command.FlagScript)
+	if bySHA && !l.scripts.find(c.s, c.b, c.Args[1]) {
+		return "", false
 	}
-	scope := r.AppendScope(nil, p, r.DB)
-	names, globs := keyGlobs(scope)
-	needsNames := !caller.MayTouchAll() || slices.ContainsFunc(scope, func(one topology.Selector) bool { return one.Excludes })
-	if needsNames && rehearsed != nil && rehearsed.placement == p {
-		names = append(names, rehearsed.keys...)
-	}
-	for _, at := range r.Keys {
-		if needsNames || !scope.Includes(r.Args[at]) {
-			names = append(names, r.Args[at])
+	if now.Function && (now.Tracked || now.Mode != scripts.Allow && now.Mode != scripts.Deny) {
+		list := &c.b.srv.functions
+		if !list.await(c) {
+			return "", false
+		}
+		if c.function, now.Outdated = findFunction(list.byName, c.Args[1]), !list.isCurrent(c.b.srv); c.function == nil {
+			missing = list.missing
 		}
 	}
-	return caller.KeyRulesWithin(names, globs)
+	c.identify()
+	if bySHA && c.script.Text == nil && l.r.cfg.AskNodes != nil && !c.b.scripts.Has(&l.r.scripts, bytes.ToLower(c.Args[1])) {
+		missing = noScriptText
+	}
+	return missing, true
 }
 
-// appendLogout appends the AUTH that restores a connection's own user. A user without a password accepts any.
-func appendLogout(dst []byte, b *backend) []byte {
-	return resp.AppendCommandStrings(dst, "AUTH", cmp.Or(b.srv.User, "default"), b.l.table.Password(b.srv.Target))
+// identify looks up what is known about the call's script or function.
+func (c *scriptCall) identify() {
+	key, known := historyKey{user: c.caller().Name, db: c.DB}, &c.g.known
+	switch known.refresh(c.g.l); {
+	case c.function != nil:
+		c.script, c.entry = c.function.analyze(known)
+		key.function = c.function.Name
+	case isFunction(c.Request):
+		c.script = known.unknown(c.Args[1])
+	default:
+		c.script = known.script(c.g.l, c.Request)
+	}
+	c.entry, c.history = cmp.Or(c.entry, c.script.Code.Entry("")), c.script.history(key)
+	if len(c.s.scriptCalls) > 0 {
+		c.waited = c.s.scriptCalls[callID(c.Request)]
+	}
 }
 
-// checkLogout repeats a logout that was not confirmed. If that fails, it closes the connection, which still has a script's ACL user.
-func checkLogout(b *backend, reply []byte) {
-	if string(reply) == okText || b.state == backendClosed {
+// assess completes the description of a call.
+func (c *scriptCall) assess(now *scripts.Situation) {
+	l, h, code, p := c.g.l, c.history, c.script.Code, c.g.l.table.Placement
+	if c.script.Compiled == scripts.SyntaxError || c.entry.UsesOnlyDeclared() && !now.Outdated && now.Mode != scripts.Deny {
 		return
 	}
-	b.sendUnmarked(b.l.newInternal(func(reply []byte) {
-		if string(reply) != okText {
-			b.l.post(func() { b.abort(errBackendClosed) })
+	c.scope = c.AppendScope(c.g.scope[:0], p, c.DB)
+	for _, key := range c.inputs().Keys {
+		if !c.scope.Includes(key) {
+			c.scope = slices.Insert(c.scope, 0, topology.Selector{Kind: topology.SelectKey, Text: string(key)})
 		}
-	}), appendLogout(nil, b))
-	b.mark(1)
-}
-
-// isKeyDenial reports whether a script has failed because the ACL denied it a key.
-func isKeyDenial(reply []byte) bool {
-	return reply[0] == '-' && (bytes.Contains(reply, []byte("at least one of the keys")) || bytes.Contains(reply, []byte("permissions to access")))
-}
-
-// isCommandDenial is like isKeyDenial for a command.
-func isCommandDenial(reply []byte) bool {
-	return reply[0] == '-' && (bytes.Contains(reply, []byte("can't run this command")) || bytes.Contains(reply, []byte("permissions to run")))
-}
-
-// explainDenial extends a server's key permission error with the name of the setting that caused it.
-func explainDenial(reply []byte) []byte {
-	if isKeyDenial(reply) {
-		return fmt.Appendf(nil, "%s (with script-keys deny, a script may access only the slot of its declared keys)\r\n", bytes.TrimSpace(reply))
 	}
-	return reply
+	c.g.scope, c.shape = c.scope, shapeOf(&h.shapes, p, c.Request)
+	now.Reach = c.entry.Reach(c.inputs(), c.scope)
+	_, whole := p.DatabaseSlot(c.DB)
+	if whole && !code.NamesDatabase() && !(code.Computed && now.Mode == scripts.Check) {
+		now.Reach = min(now.Reach, analysis.Inside)
+	}
+	now.Writes = c.entry.Writes && !c.Cmd.Flags.Has(command.FlagReadonly)
+	now.Wrappable, now.Stateful = c.isWrappable(), now.Function && code.Stateful
+	now.Unrouted = len(c.Keys) == 0 && !whole && c.entry.FirstKey(c.inputs()) == nil
+	now.Unexplored, now.Lists, now.Strays, now.Idle, now.Slow = c.shape.rehearsals > 0, h.lists && !whole, h.strays(p), !h.busy && !whole, h.slow
+	if !now.Due {
+		now.Due, now.Throttled = l.now >= c.shape.next, !l.keySampler.affords(c.shape)
+	}
+}
+
+// account updates the schedules for a call that is about to be sent.
+func (c *scriptCall) account(now scripts.Situation, d scripts.Decision, plan *scriptPlan) {
+	l := c.g.l
+	switch c.script.calls++; {
+	case d.Sample && !plan.sampled:
+		l.keySampler.pay(c.shape)
+	case d.Unchecked && (!now.Function || !now.Wrappable) && (!now.Throttled || c.shape.taken > 0), now.Mode == scripts.Check && now.Due:
+		if c.shape != nil {
+			c.shape.next = l.now + sampleInterval
+		}
+	}
+	if plan.sampled = d.Sample; now.Reach == analysis.Inside && l.table.Limits.SampleScripts && l.now >= c.history.recordAt {
+		c.recordProof()
+	}
+}
+
+// routesByAnchor reports whether a script without declared keys runs where its first key is, at least once there are several groups.
+func (g *scriptGuard) routesByAnchor() bool {
+	limits := &g.l.table.Limits
+	return limits.CheckScripts || limits.SampleScripts && limits.AutoRules
+}
+
+// anchorOf returns the Anchor of a call without keys, or nil. A guess from an earlier call must not tie a transaction to other keys.
+func (g *scriptGuard) anchorOf(s *session, r *affinity.Request) []byte {
+	if !g.routesByAnchor() || g.l.table.OneGroup && g.l.scriptMode() != scripts.Check {
+		return nil
+	}
+	c := scriptCall{Request: r, g: g, s: s}
+	if isFunction(r) {
+		c.function = findFunction(g.functions, r.Args[1])
+	}
+	if c.identify(); c.waited != nil && c.waited.anchor != nil {
+		return c.waited.anchor
+	}
+	if first := c.entry.FirstKey(c.inputs()); first != nil || s.txn.active() {
+		return first
+	}
+	return c.history.anchor
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"slices"
 	"strings"
 	"time"
@@ -12,312 +11,164 @@ import (
 	"codis/raftstore/topology"
 	"codis/router/affinity"
 	"codis/router/command"
+	"codis/router/internal/analysis"
 	"codis/router/internal/scripts"
 	"codis/router/resp"
 )
 
-// A call that may use undeclared keys is first rehearsed without its writes, and waits for the rule that this reveals (COMMANDS U3). The
-// rehearsal of a script without declared keys also shows where it must run.
+// A rehearsal runs a call without its writes, so that the call can wait for the rule that it needs (COMMANDS U3). It also shows where a
+// script without declared keys must run.
 
 const (
-	// suspectCalls is the number of calls that are rehearsed after a script has left its slot, since other arguments may need other rules.
-	suspectCalls = 1000
+	// firstRehearsals is the number of rehearsals that must find nothing new, and strayRehearsals that after a call has left its scope.
+	// One that is slow or does not finish counts as costlyRehearsal.
+	firstRehearsals = 8
+	strayRehearsals = 32
+	costlyRehearsal = 4
 	// maxRehearsals bounds the rehearsals of one call under one placement. Each can find another anchor.
 	maxRehearsals = 4
-	// slowCall is the duration from which a rehearsal counts as slow.
-	slowCall = int64(250 * time.Millisecond)
-	// The backoff between slow rehearsals grows tenfold within these bounds.
-	minRehearsalBackoff = int64(10 * time.Second)
-	maxRehearsalBackoff = int64(24 * time.Hour)
-	// librariesLifetime is how long the code of functions is cached.
-	librariesLifetime = int64(time.Second)
-	// rehearsed stands for the variant of a probe that NewRehearsal returns.
-	rehearsed scripts.Compiled = "rehearsal"
+	slowRehearsal = int64(250 * time.Millisecond)
+
+	otherDatabaseText = "-CROSSSLOT with script-keys check, a function whose library keeps state cannot use another database\r\n"
 )
 
-// suspect is what a loop knows about a script whose keys are not all declared.
-type suspect struct {
-	// calls is the number of calls that are still to be rehearsed regardless of the schedule.
-	calls int
-	// strayed is set if the script has left its slot, and lists if it has run a command such as KEYS.
-	strayed, lists bool
-	// anchor is the first key that the last call without declared keys has used.
-	anchor []byte
-}
-
-// rehearsal is what is known about one call of the request that a session is dispatching.
+// rehearsal is the result of a waiting call's rehearsals under one placement.
 type rehearsal struct {
-	// placement is that of the last rehearsals, and count their number.
 	placement *topology.Placement
 	count     int
-	// done is set if the last rehearsal has run on the call's server.
-	done   bool
-	anchor []byte
-	// lists is set if the call has enumerated keys within its scope, and keys holds those that it has named.
-	lists bool
-	keys  [][]byte
-	// stray, if not nil, handles a call that has left its scope. It returns the client's error, if there will be no rule.
-	stray func() error
-	// failure, if not nil, is the reply to the call.
-	failure []byte
+	// done is set if the last one has run on the call's server, and complete if it has reached the end of the script.
+	done, complete bool
+	anchor         []byte
+	// keys holds some of the keys that the call has used within its scope.
+	keys [][]byte
+	// stray, if not nil, has left the scope.
+	stray *affinity.ScriptRun
 }
 
-// rehearsalBackoff suspends the rehearsals of a slow script, because they double the time for which it blocks its server. The first slow
-// rehearsal suspends nothing, since the server may have stalled for another reason.
-type rehearsalBackoff struct {
-	// until is when rehearsals resume, and next is the length of the next suspension.
-	until, next int64
-}
-
-// observe records a rehearsal that has returned, and reports whether it was slow. Concurrent slow rehearsals count as one.
-func (b *rehearsalBackoff) observe(sent, now int64) (slow bool) {
-	if now-sent < slowCall {
-		*b = rehearsalBackoff{}
-		return false
-	}
-	if sent >= b.until {
-		b.until, b.next = now+b.next, min(max(10*b.next, minRehearsalBackoff), maxRehearsalBackoff)
-	}
-	return true
-}
-
-// callID identifies the calls with the same arguments.
-func callID(r *affinity.Request) uint64 {
-	id := uint64(r.DB)
-	for _, arg := range r.Args {
-		id = id*31 + maphash.Bytes(sampleSeed, arg)
-	}
-	return id
-}
-
-func (sa *scriptSampler) suspectOf(id uint64) *suspect {
-	if sa.suspects[id] == nil {
-		if sa.suspects == nil || len(sa.suspects) >= maxSampledScripts {
-			sa.suspects = map[uint64]*suspect{}
+// wait returns the call's waitedCall, and adds one if necessary.
+func (c *scriptCall) wait() *waitedCall {
+	if c.waited == nil {
+		if c.waited = new(waitedCall); c.s.scriptCalls == nil {
+			c.s.scriptCalls = map[uint64]*waitedCall{}
 		}
-		sa.suspects[id] = new(suspect)
+		c.waited.placement, c.s.scriptCalls[callID(c.Request)] = c.g.l.table.Placement, c.waited
 	}
-	return sa.suspects[id]
+	return c.waited
 }
 
-// routesByAnchor reports whether a script without declared keys runs where its first key is, at least once there are several groups.
-func (sa *scriptSampler) routesByAnchor() bool {
-	limits := &sa.l.table.Limits
-	return limits.CheckScripts || limits.SampleScripts && limits.AutoRules
-}
-
-// anchorOf returns the Anchor of a call without keys, or nil. A guess from an earlier call must not tie a transaction to other keys.
-func (sa *scriptSampler) anchorOf(s *session, r *affinity.Request) []byte {
-	if !sa.routesByAnchor() || sa.l.table.OneGroup && !sa.l.checksScripts() {
-		return nil
-	}
-	if len(s.rehearsals) > 0 {
-		if own := s.rehearsals[callID(r)]; own != nil && own.anchor != nil {
-			return own.anchor
-		}
-	}
-	if known := sa.suspects[scriptID(r)]; known != nil && (!s.txn.active() || !hasEvalRO(sa.l.table.Version)) {
-		return known.anchor
-	}
-	return nil
-}
-
-// newRun starts tracking a sampled or rehearsed call.
-func (sa *scriptSampler) newRun(r *affinity.Request) *affinity.ScriptRun {
-	run := affinity.NewScriptRun(sa.l.table.Placement, r)
-	if len(r.Keys) == 0 && sa.routesByAnchor() {
-		run.AdoptFirstKey()
-	}
-	return run
-}
-
-// needsRehearsal reports whether a call that is not known to stay in its slot should be rehearsed.
-func (sa *scriptSampler) needsRehearsal(r *affinity.Request, schedule *sampleSchedule) bool {
-	l := sa.l
-	isSample := l.now >= schedule.next && sa.affords(schedule)
-	// No call waits for a rule in this mode, so rehearse only to sample a function, which cannot be wrapped in a probe.
-	if !l.checksScripts() && (l.table.OneGroup || !l.r.automatic()) {
-		return isSample && isFunction(r)
-	}
-	known := sa.suspects[scriptID(r)]
-	awaitsFirstResult := schedule.taken > 0 && !schedule.rehearsed // a burst can use up the first samples before any has returned
-	switch {
-	case isSample, awaitsFirstResult, len(r.Keys) == 0:
-		return true
-	case known == nil:
-		return false
-	case known.calls > 0, known.lists && isFunction(r):
-		return true
-	}
-	_, rule := l.table.Placement.Locate(r.DB, r.Args[r.Keys[0]])
-	return known.strayed && rule == nil && l.checksScripts()
-}
-
-// rehearse returns ready once a script call may run. Otherwise the caller must stop and return taken as its result.
-func (sa *scriptSampler) rehearse(s *session, b *backend, cmd *command.Command, r *affinity.Request) (ready, taken bool) {
-	l := sa.l
-	if !l.table.Limits.SampleScripts {
-		return true, false
-	}
-	schedule := sa.scheduleOf(r, r.Args[1])
-	if sa.placesAll(r, schedule) {
-		return true, false
-	}
-	var own *rehearsal
-	if len(s.rehearsals) > 0 {
-		own = s.rehearsals[callID(r)]
-	}
-	if own != nil && own.failure != nil {
-		s.respond(cmd, own.failure)
+// await returns ready once nothing has to precede the call. Otherwise the caller must stop and return taken as its result.
+func (c *scriptCall) await(cmd *command.Command, now scripts.Situation, d scripts.Decision) (ready, taken bool) {
+	l, w := c.g.l, c.waited
+	if w != nil && w.failure != nil {
+		c.s.respond(cmd, w.failure)
 		return false, true
 	}
-	current := own != nil && own.placement == l.table.Placement
-	var err error
-	if current && own.stray != nil {
-		err = own.stray()
+	if w != nil && w.placement != l.table.Placement {
+		w.rehearsal = rehearsal{placement: l.table.Placement, anchor: w.anchor}
 	}
-	if call := l.colocator.callOf(r); err == nil && call != nil {
-		if err = l.colocator.wait(s, call); err == nil {
-			return false, false
-		}
-	}
-	if err != nil && (l.checksScripts() || errors.Is(err, errRulePending)) {
-		s.fail(cmd, err)
-		return false, true
-	}
-	finished := current && (own.done || own.count >= maxRehearsals)
-	possible := l.now >= schedule.backoff.until && r.DB == b.key.db() && hasEvalRO(l.table.Version)
-	if finished || own == nil && !sa.needsRehearsal(r, schedule) || !possible {
-		return true, false
-	}
-	text, ready := sa.sourceOf(s, b, r)
-	if text == nil || len(l.current)+len(s.txn.frames())+len(text)+probeMargin > s.probeLimit() {
-		return ready, false
-	}
-	if schedule.copies, schedule.raises = !scripts.MayCopyAway(text), !bytes.Contains(text, []byte("pcall")); !current {
-		if own = (&rehearsal{placement: l.table.Placement, anchor: r.Anchor}); s.rehearsals == nil {
-			s.rehearsals = map[uint64]*rehearsal{}
-		}
-		s.rehearsals[callID(r)] = own
-	}
-	sa.sendRehearsal(s, b, r, sa.probeOf(probeKey{sha: scripts.SHA(text), compiled: rehearsed}, text), own)
-	return false, false
-}
-
-// sendRehearsal pauses the session while a call is rehearsed, and stores the result in own.
-func (sa *scriptSampler) sendRehearsal(s *session, b *backend, r *affinity.Request, probe *scripts.Probe, own *rehearsal) {
-	l, id, schedule := sa.l, scriptID(r), sa.scheduleOf(r, r.Args[1])
-	if known := sa.suspects[id]; known != nil && known.calls > 0 {
-		known.calls--
-	}
-	isSample := isFunction(r) || l.checksScripts() // otherwise the call itself is sampled
-	if isSample && l.now >= schedule.next && sa.affords(schedule) {
-		sa.pay(schedule)
-	}
-	run, finish, routes := sa.newRun(r), sa.finisher(s, r), !l.table.OneGroup || l.checksScripts()
-	resume, sent := s.awaitStep("rehearsal"), l.now
-	confined := sa.needsACL(r, schedule)
-	own.count++
-	b.request(probe.Request(r.Args, []byte(run.RulePrefix())), func(reply []byte) {
-		defer resume()
-		own.done, schedule.rehearsed = true, true
-		slow := schedule.backoff.observe(sent, l.now)
-		reply, report := probe.Unwrap(reply, nil)
-		if report == nil {
-			if slow && resp.IsError(reply) { // it was killed or has timed out, and would block the server again
-				own.failure = bytes.Clone(reply)
+	if now.Reach > analysis.Inside && l.table.Limits.SampleScripts {
+		call, err := c.neededRule()
+		if call != nil {
+			if err = l.colocator.wait(c.s, call); err == nil {
+				return false, false
 			}
-			return
 		}
-		if confined && slices.ContainsFunc(report.Commands, schedule.changesDatabase) {
-			own.failure = []byte(otherDatabaseText)
-			return
+		if err != nil && (now.Mode == scripts.Check || errors.Is(err, errRulePending)) {
+			c.s.fail(cmd, err)
+			return false, true
 		}
-		run.Included = [][]byte{}
-		run.AccessAll(l.r.commands.Catalog(), report.Commands)
-		if own.keys = run.Included; run.Lists() {
-			own.lists, sa.suspectOf(id).lists = true, true
-		}
-		if anchor := run.Anchor(); routes && anchor != nil && !bytes.Equal(anchor, own.anchor) { // it may have read from the wrong server
-			own.done, own.anchor, sa.suspectOf(id).anchor = false, anchor, anchor
-			return
-		}
-		if _, strayed := run.Use(); strayed {
-			own.stray = func() error { return finish(run, true) }
-			sa.suspectOf(id).calls = suspectCalls // other calls may arrive before this session resumes
-		} else if isSample {
-			_ = finish(run, !report.Partial && !scripts.RehearsalEnded(reply))
-		}
-	}).setup = true
+	}
+	rehearses := d.Rehearsal != scripts.NoRehearsal && c.DB == c.b.key.db() && (w == nil || !w.done && w.count < maxRehearsals)
+	if (rehearses || d.Wraps()) && !c.awaitCompiled() {
+		return false, false
+	}
+	if !rehearses {
+		return now.Mode != scripts.Check || c.awaitCleared(), false
+	}
+	user, ready, taken := c.g.userOf(c.s, c.b, cmd, scriptRole{caller: c.caller()})
+	if ready {
+		c.rehearse(user, now, d)
+	}
+	return false, taken
 }
 
-// sourceOf returns the script that a call runs, or nil if it is unknown. If ready is false, the session is paused.
-func (sa *scriptSampler) sourceOf(s *session, b *backend, r *affinity.Request) (text []byte, ready bool) {
-	const step = "FUNCTION LIST"
-	switch {
-	case !isFunction(r):
-		return sa.textOf(r), true
-	case s.hasDone(step) || sa.l.now < sa.librariesUntil && sa.libraries[string(r.Args[1])] != nil:
-		return sa.libraries.Script(string(r.Args[1])), true
+// neededRule returns the demand that the call must wait for, or the reason why the rule that it needs is refused.
+func (c *scriptCall) neededRule() (*ruleCall, error) {
+	l, family := c.g.l, keyFamily(c.Request)
+	if c.waited != nil && c.waited.stray != nil {
+		return l.colocator.conclude(c.s, c.s.origin(c.Cmd), c.waited.stray, true)
 	}
-	resume := s.awaitStep(step)
-	b.request(resp.AppendCommandStrings(nil, "FUNCTION", "LIST", "WITHCODE"), func(reply []byte) {
-		sa.libraries, sa.librariesUntil = scripts.ParseLibraries(reply), sa.l.now+librariesLifetime
-		resume()
-	}).setup = true
-	return nil, false
+	run := c.history.losses[string(family)]
+	if use, lost := run.Use(); !lost || use.Slot(l.table.Placement) != everySlot {
+		delete(c.history.losses, string(family))
+		return l.colocator.callOf(c.Request), nil
+	}
+	call, err := l.colocator.conclude(c.s, c.s.origin(c.Cmd), run, true)
+	if err != nil {
+		err = fmt.Errorf("%w; this call was not run, because an earlier one reached that key after a write", err)
+	}
+	return call, err
 }
+
+// rehearse pauses the session while the call is rehearsed as the given server user.
+func (c *scriptCall) rehearse(user string, now scripts.Situation, d scripts.Decision) {
+	l, w := c.g.l, c.wait()
+	isSample := d.Rehearsal == scripts.ToEnd && (now.Function || now.Mode == scripts.Check) // otherwise the call itself is sampled
+	if isSample && now.Due && !now.Throttled {
+		l.keySampler.pay(c.shape)
+	}
+	w.count++
+	wrapper, frame := c.request(scripts.Decision{Rehearsal: d.Rehearsal})
+	resume, sent := c.s.awaitStep("rehearsal"), l.now
+	q := l.newInternal(func(reply []byte) {
+		defer resume()
+		reply, report := wrapper.Unwrap(reply, "", &c.plan)
+		c.history.slow, w.done = l.now-sent >= slowRehearsal, !c.lostWrapper(wrapper, reply)
+		switch {
+		case report == nil && c.history.slow && resp.IsError(reply): // it was killed or has timed out, and would block the server again
+			w.failure = bytes.Clone(reply)
+		case report != nil:
+			c.restore(wrapper, frame)
+			c.rehearsed(report, now.Mode, d, isSample)
+		}
+	})
+	q.setup = true
+	sendAs(c.b, c.g.login(user, nil), q, frame)
+}
+
+// rehearsed evaluates the report of a rehearsal.
+func (c *scriptCall) rehearsed(report *scripts.Report, mode scripts.Mode, d scripts.Decision, isSample bool) {
+	l, w, h, run := c.g.l, c.waited, c.history, c.newRun(report)
+	if anchor := run.Anchor(); mode != scripts.Watch && anchor != nil && !bytes.Equal(anchor, c.Anchor) {
+		if w.anchor = anchor; d.Rehearsal == scripts.ToEnd { // it may have read from the wrong server
+			w.done = false
+			return
+		}
+	}
+	w.keys, w.complete = run.Included, !report.Partial
+	c.noteLists(&w.listing, report)
+	h.busy = h.busy || slices.ContainsFunc(run.Included, func(key []byte) bool {
+		return !bytes.Equal(key, c.Anchor) && !slices.ContainsFunc(c.inputs().Keys, func(own []byte) bool { return bytes.Equal(own, key) })
+	})
+	switch _, strayed := run.Use(); {
+	case d.Confine && slices.ContainsFunc(report.Commands, isSelect):
+		w.failure = []byte(otherDatabaseText)
+	case strayed:
+		c.noteStray(run)
+		w.stray = run
+	case d.Rehearsal == scripts.ToEnd:
+		if c.shape.rehearsals--; report.Partial || h.slow {
+			c.shape.rehearsals -= costlyRehearsal - 1
+		}
+		if isSample {
+			l.r.affinities.Finish(run, !report.Partial || mode == scripts.Check)
+		}
+	}
+}
+
+func isSelect(args [][]byte) bool { return string(args[0]) == "select" }
 
 // hasEvalRO reports whether servers of a version can run a script without letting it write.
 func hasEvalRO(version string) bool {
 	return !strings.HasPrefix(version, "5.") && !strings.HasPrefix(version, "6.")
-}
-
-// finisher returns the function that records a sample of a session's script, or asks for a rule if the script has left its slot. That
-// function must be called on the loop, and returns the error that explains why there will be no rule.
-func (sa *scriptSampler) finisher(s *session, r *affinity.Request) func(run *affinity.ScriptRun, complete bool) error {
-	return sa.finisherOf(s, r.Cmd, scriptID(r))
-}
-
-func (sa *scriptSampler) finisherOf(s *session, cmd *command.Command, id uint64) func(run *affinity.ScriptRun, complete bool) error {
-	l, origin, user := sa.l, s.origin(cmd), s.login.account
-	return func(run *affinity.ScriptRun, complete bool) error {
-		use, strayed := run.Use()
-		if anchor := run.Anchor(); anchor != nil {
-			sa.suspectOf(id).anchor = anchor
-		}
-		if !strayed {
-			l.r.affinities.Finish(run, complete)
-			return nil
-		}
-		l.r.affinities.Ran(affinity.Script{Name: use.Script, DB: use.Keys[0].DB}, true)
-		known, refusal := sa.suspectOf(id), strayError(use)
-		known.strayed, known.calls = true, 0
-		if !l.r.automatic() {
-			l.r.affinities.ObserveWithin(use, user)
-			return l.locator.advise(use, refusal)
-		}
-		d := affinity.NewDemand(use, origin)
-		switch _, reason := l.colocator.request(d, use); {
-		case reason == nil, errors.Is(reason, affinity.ErrPlaced): // in the second case, it has got its rule meanwhile
-			known.calls = suspectCalls
-			return nil
-		case errors.Is(reason, errRulePending):
-			return reason
-		default:
-			return l.colocator.explain(refusal, use, d, reason)
-		}
-	}
-}
-
-// strayError returns the error for a script that has left its scope with the last of its keys.
-func strayError(use affinity.Use) error {
-	what := "the whole database"
-	switch key := use.Keys[len(use.Keys)-1]; {
-	case key.Prefix && len(key.Name) > 0:
-		what = fmt.Sprintf("the keys that start with %.64q", key.Name)
-	case key.Name != nil && !key.Prefix:
-		what = fmt.Sprintf("the undeclared key %.64q", key.Name)
-	}
-	return fmt.Errorf("CROSSSLOT the script uses %s outside its slot: use a common hash tag", what)
 }

@@ -2,18 +2,19 @@ package router
 
 import (
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"codis/raftstore/topology"
 	"codis/router/affinity"
 	"codis/router/internal/scripts"
 	"codis/router/resp/resptest"
 )
+
+// unprovable starts a script that must run in a wrapper.
+const unprovable = "if false then redis.call('get', ('k'):upper()) end "
 
 func TestSampledScriptRepliesLikeRedis(t *testing.T) { testWrappedScripts(t, 1) }
 
@@ -46,8 +47,13 @@ func testWrappedScripts(t *testing.T, groups int) {
 			"\nerror('mine')", "error({err='MY error'})", "\nreturn missing", "x = 1", "return script", "\nlocal t\nreturn t.x", "return (", "end x = function()",
 			"return redis.sha1hex('')", "return server.call('get', KEYS[1])", "#!lua flags=no-writes\nredis.call('set', KEYS[1], 1)", "#!lua\nreturn 1",
 		} {
-			if script != "" {
-				script += " -- KEYS" // defeat IsConfined, so that the script is sampled
+			if shebang, body, ok := strings.Cut(script, "\n"); ok && strings.HasPrefix(script, "#!") {
+				script = shebang + "\n" + unprovable + body
+			} else if script != "" {
+				script = unprovable + script
+			}
+			if protocol == "3" { // a long script soon gets a cached wrapper
+				script += " -- " + strings.Repeat("x", minCachedBytes)
 			}
 			sha := scripts.SHA([]byte(script))
 			same("EVAL", script, "1", "k", "a")
@@ -82,7 +88,8 @@ func TestOneScriptCallIsEnoughToDetect(t *testing.T) {
 		{"{t}a", "for i = 1, 5000 do redis.call('get', '{t}' .. i) end", "", "[]"},
 		{"q:a", "for i = 1, 5000 do redis.call('get', 'q:' .. i) end", "", "[]"},
 		{"long:" + strings.Repeat("k", 2000), "redis.call('get', KEYS[1]) redis.call('publish', 'c', 'm')", "", "[]"},
-		{"s", "for i = 1, 2000 do redis.call('xread', 'count', i, 'streams', KEYS[1], 0) end", "", "could not be checked"},
+		{"s", "for i = 1, 2000 do redis.call('xread', 'count', i, 'streams', KEYS[1]:lower(), 0) end", "", "[]"},
+		{"s", unprovable, strings.Repeat("x", maxWrappedBytes), "could not be checked"},
 	} {
 		r.ForgetAffinities(t.Context())
 		w.do("EVAL", c.script, "1", c.key, c.arg)
@@ -126,7 +133,7 @@ func TestFunctionIsReportedUnlessItIsChecked(t *testing.T) {
 	resptest.Needs(t, 7, 0)
 	r, _ := newCluster(t, 1, Config{}, "script-keys", "warn")
 	w := dialWire(t, r)
-	w.wantPart("lib", "FUNCTION LOAD", "#!lua name=lib\nredis.register_function('f', function(keys, args) for i = 1, args[1] do redis.call('incr', keys[1]) end end)")
+	w.wantPart("lib", "FUNCTION LOAD", "#!lua name=lib\nredis.register_function('f', function(keys, args) for i = 1, args[1] do redis.call('incr', keys[1]:lower()) end end)")
 	w.wantPart("not found", "FCALL missing 1 k")
 	w.wantPart("$-1", "FCALL f 1 k 5000")
 	if got := suggested(t, r); !strings.HasPrefix(got, "[script f has run") {
@@ -136,24 +143,6 @@ func TestFunctionIsReportedUnlessItIsChecked(t *testing.T) {
 	w.wantReply(bulk("5002"), "GET", "k")
 	if got := r.Affinities(t.Context()); len(got) > 0 {
 		t.Errorf("recorded %v", got)
-	}
-}
-
-func TestRehearsalBackoff(t *testing.T) {
-	t.Parallel()
-	var b rehearsalBackoff
-	for range 2 {
-		for _, want := range []int64{0, 10, 100, 1000, 10000, 86400, 86400} {
-			sent, now := b.until, b.until+slowCall
-			for range 3 { // concurrent rehearsals
-				if !b.observe(sent, now) || b.until-now != want*int64(time.Second) {
-					t.Fatalf("suspended for %v, want %d s", time.Duration(b.until-now), want)
-				}
-			}
-		}
-		if b.observe(b.until, b.until+1) {
-			t.Fatal("a fast rehearsal counts as slow")
-		}
 	}
 }
 
@@ -183,56 +172,6 @@ func TestConfinedScriptIsSentUnchanged(t *testing.T) {
 	dialWire(t, r).wantPart(":0", "EVAL", `if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) end return 0`, "1", "lock", "me")
 	if stats := servers[0].Do(t, "INFO", "commandstats"); !strings.Contains(stats, "cmdstat_eval:calls=1,") {
 		t.Errorf("the script was sampled:\n%s", stats)
-	}
-	for _, script := range []string{"redis.call('get', KEYS[1] .. 'x')", "redis.call('del', KEYS[1], 'x')", "redis.call('rename', KEYS[1], 'x')",
-		"redis.call('move', KEYS[1], 2)", "redis.call('sort', KEYS[1], 'by', 'w*')", "KEYS[1] = 'x' redis.call('get', KEYS[1])", "server.call('get', 'x')",
-		"_G['red' .. 'is'].call('get', 'x')", "redis.call('set', KEYS[1], redis.call('get', 'x'))", "redis.call('cms.merge', KEYS[1], 1, 'x')"} {
-		if scripts.IsConfined([]byte(script)) {
-			t.Errorf("%s counts as confined", script)
-		}
-	}
-}
-
-// BenchmarkSampledScript alternates plain and sampled calls through a router, and reports the median of each and their
-// ratio.
-func BenchmarkSampledScript(b *testing.B) {
-	r, _ := newCluster(b, 1, Config{Loops: 1}, "script-keys", "warn")
-	w, sampler := dialWire(b, r), &r.loops[0].scriptSampler
-	for _, c := range []struct{ name, script string }{
-		{"tiny", "return redis.call('incr', KEYS[1] .. 'n')"},
-		{"heavy", "local v = string.rep('x', 1000) for i = 1, 2e4 do redis.call('xadd', KEYS[1], '*', 'f', v) end redis.call('del', KEYS[1] .. '')"},
-		{"counter", "for i = 1, 5e4 do redis.call('incr', '{k}n') end"},
-		{"distinct", "for i = 1, 2e4 do redis.call('set', '{k}' .. i, i) end"},
-	} {
-		w.wantPart(c.name, "FUNCTION LOAD", fmt.Sprintf("#!lua name=%s\nredis.register_function('%[1]s', function(KEYS) %s end)", c.name, c.script))
-		w.do("SCRIPT", "LOAD", c.script)
-		for _, call := range [][2]string{{"EVAL", c.script}, {"EVALSHA", scripts.SHA([]byte(c.script))}, {"FCALL", c.name}} {
-			b.Run(c.name+"/"+call[0], func(b *testing.B) {
-				_ = w.conn.SetDeadline(time.Time{})
-				timeCall := func(nextSample int64) float64 {
-					_ = r.eachLoop(b.Context(), func(*loop) {
-						sampler.paidUntil = 0
-						for _, schedule := range sampler.schedules {
-							schedule.next = nextSample
-						}
-					})
-					start := time.Now()
-					w.do(call[0], call[1], "1", "{k}")
-					return float64(time.Since(start))
-				}
-				var plain, sampled []float64
-				for b.Loop() {
-					sampled = append(sampled, timeCall(0))
-					timeCall(math.MaxInt64) // an untimed call absorbs the cleanup after the sample
-					plain = append(plain, timeCall(math.MaxInt64))
-				}
-				median := func(times []float64) float64 { slices.Sort(times); return times[len(times)/2] }
-				b.ReportMetric(0, "ns/op")
-				b.ReportMetric(median(plain)/1000, "plain-µs")
-				b.ReportMetric(median(sampled)/1000, "sampled-µs")
-				b.ReportMetric(median(sampled)/median(plain), "ratio")
-			})
-		}
 	}
 }
 

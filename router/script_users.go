@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"codis/router/acl"
+	"codis/router/command"
 	"codis/router/resp"
 )
 
@@ -96,6 +97,12 @@ func (g *scriptGuard) refresh(b *backend, role scriptRole, done func()) {
 // lack some commands. Patterns go together in the last call, because the server copies the user on every call.
 func (g *scriptGuard) definition(role scriptRole) [][]string {
 	limits, rules := &g.l.table.Limits, role.caller.ServerRules()
+	// A wrapper may need another command than the client has sent. Scripts cannot run these.
+	for _, name := range []string{"eval", "evalsha", "eval_ro", "evalsha_ro"} {
+		if !role.caller.MayRun(command.Lookup([]byte(name))) {
+			rules = append(rules, "+"+name)
+		}
+	}
 	if !limits.Flush {
 		rules = append(rules, "-flushall", "-flushdb")
 	}

@@ -34,7 +34,7 @@ func (sl *scriptLoader) ensureLoaded(b *backend, sha []byte) {
 	}
 }
 
-// loadQueried loads the scripts that SCRIPT EXISTS asks about. A server lacks a script that it has only run wrapped in a probe.
+// loadQueried loads the scripts that SCRIPT EXISTS asks about. A server lacks a script that it has only run in a wrapper.
 func (sl *scriptLoader) loadQueried(b *backend, cmd *command.Command, args [][]byte) {
 	if cmd.Name == "script|exists" {
 		for _, sha := range args[2:] {
@@ -162,7 +162,10 @@ func killAt(ctx context.Context, opts resp.ClientOptions, args []string) string 
 		return "ERR " + err.Error()
 	}
 	defer client.Close()
-	_, err = client.Do(ctx, args...)
+	reply, err := client.Do(ctx, args...)
+	if strings.EqualFold(args[0], "function") && strings.HasPrefix(reply.Text(), "BUSY") { // a checked function runs as a script
+		_, err = client.Do(ctx, "SCRIPT", "KILL")
+	}
 	var refusal *resp.ServerError
 	switch {
 	case err == nil:

@@ -44,6 +44,7 @@ type server struct {
 	health              Health
 	// roundTrip is the shortest time that the server has taken to answer, in nanoseconds.
 	roundTrip int64
+	functions serverFunctions
 	// deniesTime is set if the server refuses the command TIME.
 	deniesTime bool
 	// unsettled lists the connections aborted with requests in flight. reaper kills them on the server, and is nil when idle.

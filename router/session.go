@@ -122,8 +122,8 @@ type session struct {
 	shown bool
 	// stepsDone lists the preparatory steps completed for the paused request.
 	stepsDone []string
-	// rehearsals holds what is known about the script calls of the paused request, by callID.
-	rehearsals map[uint64]*rehearsal
+	// scriptCalls holds what is known about the script calls of the paused request, by callID.
+	scriptCalls map[uint64]*waitedCall
 	// blocked is non-nil during a blocking command.
 	blocked *blocked
 	writes  writeSet
@@ -358,7 +358,7 @@ func (s *session) consume(buf []byte) (used int) {
 		}
 		if s.waitsSince != 0 {
 			l.stats.Waits.Observe(l.now - s.waitsSince)
-			s.waitsSince, s.stepsDone, s.rehearsals = 0, nil, nil
+			s.waitsSince, s.stepsDone, s.scriptCalls = 0, nil, nil
 		}
 		if s.tracking != nil && !s.txn.active() {
 			s.tracking.endRequest(s.lastCommand)

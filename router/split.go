@@ -352,11 +352,20 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 	if !l.scripts.share(s, cmd, args, frame) {
 		return false
 	}
+	changes := changesFunctions(cmd, args)
+	if changes {
+		if ready, taken := l.scriptGuard.announceChange(s, cmd); !ready {
+			return taken
+		}
+	}
 	parts := len(pieces)
 	if cmd.Join == command.JoinCount {
 		parts *= 2
 	}
 	q := sp.newJoined(s, cmd, parts)
+	if changes {
+		l.scriptGuard.announceEnd(s, q)
+	}
 	if cmd.Flags.Has(command.FlagFlush) {
 		l.enter(q, everySlot)
 		f := newFlush(s, cmd, s.db)

@@ -59,6 +59,9 @@ type tracking struct {
 	ownBase poolKey
 	// caching is set by CLIENT CACHING, for the next command or transaction.
 	caching bool
+	// scriptReads holds the keys that a script's wrapper has just reported, and unknownReads is set if the list is incomplete.
+	scriptReads  []string
+	unknownReads bool
 }
 
 // trackingMode selects the reads to track.
@@ -292,7 +295,7 @@ func (tr *tracker) trackPart(s *session, q *request, b *backend, cmd *command.Co
 // track records a request's keys when its reply arrives. from is the server that runs the request, or nil if that server will send
 // no invalidations for them.
 func (tr *tracker) track(s *session, q *request, from *server, keys []string) {
-	if len(keys) == 0 {
+	if s.tracking == nil || len(keys) == 0 && q.marker == 0 { // a request with a marker may have a script
 		return
 	}
 	id, at, then := s.id, s.poolKey(), q.then
@@ -306,8 +309,15 @@ func (tr *tracker) track(s *session, q *request, from *server, keys []string) {
 		} else {
 			l.complete(q, reply)
 		}
-		if s := l.sessions[id]; s != nil && s.tracking != nil && !failed {
-			tr.record(s, at, keys, from)
+		if s := l.sessions[id]; s != nil && s.tracking != nil {
+			t := s.tracking
+			all, unknown := append(keys, t.scriptReads...), t.unknownReads
+			switch t.scriptReads, t.unknownReads = nil, false; {
+			case unknown:
+				s.inTurn(invalidation(nil))
+			case !failed:
+				tr.record(s, at, all, from)
+			}
 		}
 	}
 }

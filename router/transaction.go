@@ -440,7 +440,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 			l.enter(q, slot)
 		}
 		if cmd := tx.commands[i].cmd; cmd.RunsScript() {
-			l.enterScript(q, tx.request(i))
+			l.enterScript(q, &tx.commands[i].scriptPlan)
 		} else if cmd.Flags.Has(command.FlagFlush) {
 			l.enter(q, everySlot)
 		}
@@ -468,7 +468,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		if cmd := tx.commands[i].cmd; cmd.Flags.Has(command.FlagFlush) {
 			b.relabel()
 		} else if cmd.Flags.Has(command.FlagLearned) {
-			l.scriptSampler.sampleModule(tx.owner, b, tx.request(i))
+			l.keySampler.sampleModule(tx.owner, b, tx.request(i))
 		}
 	}
 }

@@ -48,7 +48,7 @@ func (tx *transaction) appendFrames(dst []byte, b *backend, commands []int) ([]b
 		if c.rewrite != nil {
 			edits.change(k, c.rewrite.finish)
 		}
-		dst = append(dst, c.rewrite.prepare(b, tx.frame(i))...)
+		dst = append(dst, c.rewrite.frameFor(tx.frame(i))...)
 		if c.login != nil {
 			at := k + 1 + len(edits.hidden)
 			dst = appendLogout(dst, b)

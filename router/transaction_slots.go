@@ -141,7 +141,7 @@ func (t *txState) updateAnchors(s *session) {
 	for i := range t.open.commands {
 		if c := &t.open.commands[i]; c.cmd.RunsScript() {
 			if r := t.open.request(i); len(r.Keys) == 0 {
-				c.anchor = s.l.scriptSampler.anchorOf(s, r)
+				c.anchor = s.l.scriptGuard.anchorOf(s, r)
 			}
 		}
 	}

@@ -80,7 +80,7 @@ func replaceQuotes(pattern string) string {
 	})
 }
 
-// KeyRulesWithin returns key rules that restrict the user to the given names and to the given globs, which end in "*". Globs cannot
+// KeyRulesWithin returns key rules that restrict the user to the given names and to the given globs. Globs cannot
 // be intersected in general, so the result may be stricter than the exact intersection.
 func (u *User) KeyRulesWithin(names [][]byte, globs []string) (rules []string) {
 	for _, own := range u.keys {
@@ -98,7 +98,7 @@ func (u *User) KeyRulesWithin(names [][]byte, globs []string) (rules []string) {
 			switch {
 			case strings.HasPrefix(glob, prefix):
 				add(glob)
-			case matches(glob, []byte(prefix)):
+			case strings.HasSuffix(glob, "*") && matches(glob, []byte(prefix)):
 				add(own.glob)
 			case glob[0] == '*':
 				add(prefix + glob)

@@ -30,6 +30,7 @@ type options struct {
 	rate        int
 	valkey      string
 	baseline    string
+	bullmq      string
 	only        string
 	proxies     string
 	codis       string
@@ -54,6 +55,7 @@ func parseFlags(args []string) (options, error) {
 	f.IntVar(&o.rate, "rate", 4000, "requests per second of the workload valkey")
 	f.StringVar(&o.valkey, "valkey", "", "server binary of Valkey 9 or later, for the workload valkey")
 	f.StringVar(&o.baseline, "baseline", "", "codis binary of another version, with which journal-cost compares")
+	f.StringVar(&o.bullmq, "bullmq", "", "directory whose node_modules has BullMQ, for the workload scripts-bullmq")
 	f.StringVar(&o.only, "only", "", "comma list of workloads or their prefixes, see --list")
 	f.StringVar(&o.proxies, "proxies", "direct,twemproxy,haproxy,constant,codis", "comma list of what to measure")
 	f.StringVar(&o.codis, "codis", "", "codis binary; built from the current directory when empty")
@@ -107,6 +109,9 @@ func run(ctx context.Context, args []string) error {
 		fmt.Printf("%-12s %s\n", hotName, hotTitle)
 		fmt.Printf("%-12s %s\n", lightName, lightTitle)
 		fmt.Printf("%-12s %s\n", valkeyName, valkeyTitle)
+		for _, w := range scriptWorkloads(o) {
+			fmt.Printf("%-12s %s\n", w.name, w.title)
+		}
 		for _, w := range controlWorkloads {
 			fmt.Printf("%-12s %s\n", w.name(), w.title())
 		}
@@ -149,6 +154,9 @@ func run(ctx context.Context, args []string) error {
 		if err := b.measureBatching(ctx, &r); err != nil {
 			return fmt.Errorf("%s: %w", batchingName, err)
 		}
+	}
+	if err := b.measureScripts(ctx, &r); err != nil {
+		return err
 	}
 	if o.wants(fairnessName) {
 		if err := b.measureFairness(ctx, &r); err != nil {

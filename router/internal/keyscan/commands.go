@@ -48,7 +48,7 @@ func (r Reader) keys(ctx context.Context, pattern string) ([]byte, error) {
 	keys := cursor.NewKeySet()
 	reserved, refusal := int64(0), ""
 	defer func() { r.Release(reserved) }()
-	err := r.walk(ctx, pattern, func(key string) bool {
+	err := r.Walk(ctx, pattern, func(key string) bool {
 		keys.Add(key)
 		switch more := keys.Memory() - reserved; {
 		case keys.Size() > maxKeysBytes:

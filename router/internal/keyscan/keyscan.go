@@ -54,8 +54,8 @@ func scanPage(ctx context.Context, client *resp.Client, from uint64, options ...
 	return next, keys, nil
 }
 
-// walk calls visit for every matching key that exists throughout the scan, until visit returns false. A key may be visited twice.
-func (r Reader) walk(ctx context.Context, pattern string, visit func(key string) bool) error {
+// Walk calls visit for every matching key that exists throughout the scan, until visit returns false. A key may be visited twice.
+func (r Reader) Walk(ctx context.Context, pattern string, visit func(key string) bool) error {
 	clients := make(map[string]*resp.Client)
 	defer func() {
 		for _, client := range clients {

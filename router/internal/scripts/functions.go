@@ -2,27 +2,28 @@ package scripts
 
 import (
 	"bytes"
-	"fmt"
 	"strconv"
+	"strings"
 
 	"codis/router/resp"
 )
 
-// functionScript loads a library and calls one of its functions. It relies on a probe, in which redis and server are parameters.
-const functionScript = `local codis = {} redis = setmetatable({register_function = function(name, callback) ` +
-	`if type(name) == 'table' then name, callback = name.function_name, name.callback end codis[name] = callback end}, {__index = redis}) ` +
-	"server = redis local library = function() %s\nend library() return codis[%q](KEYS, ARGV)"
+// Function is a function on a server.
+type Function struct {
+	Name string
+	// Shebang gives a script the function's flags.
+	Shebang string
+	// Library is the code that registers it.
+	Library []byte
+}
 
-// Libraries holds the code of each function's library, by function name.
-type Libraries map[string][]byte
-
-// ParseLibraries reads the reply to FUNCTION LIST WITHCODE, in either protocol. It returns no functions for an error.
-func ParseLibraries(reply []byte) Libraries {
-	all := Libraries{}
-	list, _, _ := resp.ParseReply(append([]byte(nil), reply...))
+// ParseFunctions reads the reply to FUNCTION LIST WITHCODE, in either protocol.
+func ParseFunctions(reply []byte) (all []Function) {
+	list, _, _ := resp.ParseReply(bytes.Clone(reply))
 	for _, library := range list.Array {
 		for _, f := range field(library, "functions").Array {
-			all[field(f, "name").Text()] = field(library, "library_code").Str
+			shebang := "#!lua flags=" + strings.Join(field(f, "flags").Strings(), ",")
+			all = append(all, Function{field(f, "name").Text(), shebang, field(library, "library_code").Str})
 		}
 	}
 	return all
@@ -37,17 +38,7 @@ func field(pairs resp.Reply, name string) resp.Reply {
 	return resp.Reply{}
 }
 
-// Script returns a script for NewRehearsal that behaves like a function's first call, or nil if there is no such function.
-func (l Libraries) Script(function string) []byte {
-	code, ok := l[function]
-	if !ok {
-		return nil
-	}
-	_, body := cutShebang(code)
-	return fmt.Appendf(nil, functionScript, body, function) // a function's name has only letters, digits and underscores
-}
-
-// Denial is an entry of ACL LOG. The zero value is none.
+// Denial is an entry of ACL LOG.
 type Denial struct {
 	// Object is a key if IsKey is set, and otherwise a command or channel.
 	Object []byte
@@ -56,20 +47,19 @@ type Denial struct {
 	age    float64
 }
 
-// LastDenial returns a user's latest entry in the reply to ACL LOG.
-func LastDenial(reply []byte, user string) Denial {
-	log, _, _ := resp.ParseReply(append([]byte(nil), reply...))
+// Denials returns a user's entries in the reply to ACL LOG, the latest first.
+func Denials(reply []byte, user string) (all []Denial) {
+	log, _, _ := resp.ParseReply(bytes.Clone(reply))
 	for _, entry := range log.Array {
 		if field(entry, "username").Text() == user {
 			age, _ := strconv.ParseFloat(field(entry, "age-seconds").Text(), 64)
-			return Denial{field(entry, "object").Str, field(entry, "reason").Text() == "key", field(entry, "count").Int, age}
+			all = append(all, Denial{field(entry, "object").Str, field(entry, "reason").Text() == "key", field(entry, "count").Int, age})
 		}
 	}
-	return Denial{}
+	return all
 }
 
-// Follows reports whether there has been a denial since an earlier call of LastDenial. A repeat updates its entry, or replaces one that is
-// a minute old.
-func (d Denial) Follows(earlier Denial) bool {
-	return d.count > 0 && (!bytes.Equal(d.Object, earlier.Object) || d.count != earlier.count || d.age < earlier.age)
+// Equal reports whether an entry is unchanged since an earlier ACL LOG. A repeat updates its entry, or replaces one that is a minute old.
+func (d Denial) Equal(earlier Denial) bool {
+	return bytes.Equal(d.Object, earlier.Object) && d.count == earlier.count && d.age >= earlier.age
 }

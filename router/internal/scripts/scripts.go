@@ -1,6 +1,8 @@
 // Package scripts caches the Lua scripts that clients have sent. A promoted, restarted or new master lacks them, so
 // the router loads them there before it would reply NOSCRIPT (COMMANDS N1). Scripts that clients call by digest are shared: all nodes
 // keep them (COMMANDS N7).
+//
+// It also decides how a call is checked for undeclared keys, and builds the Lua wrappers that do so (COMMANDS N8).
 package scripts
 
 import (
@@ -147,6 +149,9 @@ func (s *Cache) BeginFlush() int64 {
 	s.FlushAt(at)
 	return at
 }
+
+// Flushes returns the number of flushes so far.
+func (s *Cache) Flushes() uint64 { return s.flushes.Load() }
 
 // Flush drops all scripts (SCRIPT FLUSH).
 func (s *Cache) Flush() { s.FlushAt(0) }

@@ -1,0 +1,104 @@
+-- Runs the function `script` with an API that sees its commands. wrapper.go defines `script`, `commands`, `newChecker` and `common`.
+-- This part runs in every call, so it only lets common commands on keys of the scope pass, and leaves the rest to checker.lua.
+-- The code is joined into one line, so comments take whole lines. A section from IF to END is omitted unless the script needs it.
+
+local keys, argv, find, type = KEYS, ARGV, string.find, type
+local n, first = #argv, keys[1]
+local near, other, plan, mode = argv[n - 3], argv[n - 2], argv[n - 1], argv[n]
+argv[n], argv[n - 1], argv[n - 2], argv[n - 3] = nil
+local checker, wrote
+
+local function watch(call)
+	return function(...)
+		local name, key = ...
+		-- The magnitude is the position of the last key, and a negative sign marks a write.
+		local kind = common[name]
+		if kind == 2 or kind == -2 then
+			if key ~= first and not (type(key) == 'string' and (find(key, near) or find(key, other))) then kind = nil end
+		elseif kind then
+			local args, last = {...}, kind < 0 and -kind or kind
+			for i = 2, last < #args and last or #args do
+				key = args[i]
+				if key ~= first and not (type(key) == 'string' and (find(key, near) or find(key, other))) then kind = nil end
+			end
+		end
+		if not kind then
+			checker = checker or newChecker(commands, common, plan, mode)
+			checker.check(...)
+		elseif kind < 0 then
+			wrote = true
+		end
+		return call(...)
+	end
+end
+
+local function run(api, keys, argv)
+	setmetatable(api, {__index = redis})
+	local pcall, xpcall, coroutine, G, loadstring, load, getfenv = pcall, xpcall, coroutine
+	-- IF exposed
+	for name, value in pairs(redis) do api[name] = rawget(api, name) or value end
+	-- END
+	-- IF catches
+	-- A script must not survive being stopped, or a loop around pcall would never end.
+	local function pass(ok, ...)
+		if checker and checker.stopped then error('stopped') end
+		if isLibrary and not ok and type((...)) == 'string' then return ok, (string.gsub(..., '^user_script:', 'user_function:')) end
+		return ok, ...
+	end
+	local function guard(catch) return function(...) return pass(catch(...)) end end
+	pcall, xpcall, coroutine = guard(pcall), guard(xpcall), setmetatable({resume = guard(coroutine.resume)}, {__index = coroutine})
+	-- END
+	-- IF reflects
+	G = setmetatable({}, {__index = _G, __newindex = _G})
+	function loadstring(code, name)
+		local f, failure = _G.loadstring(code, name)
+		if not f then return f, failure end
+		f = _G.loadstring('local redis,server,KEYS,ARGV,pcall,xpcall,coroutine,_G,loadstring,load,getfenv=... return function(...) ' .. code .. '\nend', name or code)
+		return f(api, rawget(G, 'server'), keys, argv, pcall, xpcall, coroutine, G, loadstring, load, getfenv)
+	end
+	function load(read, name)
+		local code = ''
+		for piece in read do
+			if piece == '' then break end
+			code = code .. piece
+		end
+		return loadstring(code, name or '=(load)')
+	end
+	function getfenv(f)
+		local env = _G.getfenv(type(f) == 'function' and f or 0)
+		return env == _G and G or env
+	end
+	local own = {redis = api, server = api, KEYS = keys, ARGV = argv, pcall = pcall, xpcall = xpcall, coroutine = coroutine, _G = G,
+		loadstring = loadstring, load = load, getfenv = getfenv}
+	for name, value in pairs(_G) do rawset(G, name, own[name] or value) end
+	-- END
+	-- IF library
+	local wanted, callback = string.match(plan, '^%w+ ([%w_]*)')
+	function api.register_function(name, f)
+		if type(name) == 'table' then name, f = name.function_name, name.callback end
+		if name == wanted then callback = f end
+	end
+	script(api, api, nil, nil, pcall, xpcall, coroutine, G, loadstring, load, getfenv)
+	do return callback(keys, argv) end
+	-- END
+	return script(api, api, keys, argv, pcall, xpcall, coroutine, G, loadstring, load, getfenv)
+end
+
+if mode ~= 'f' then
+	checker = newChecker(commands, common, plan, mode)
+	if checker.begin(run, keys, argv) then return checker.finish(false, true) end
+end
+
+-- line is where the script failed, or 0 if a tail call has removed its frame.
+local line
+local ok, result = xpcall(function() return run({call = watch(redis.call), pcall = watch(redis.pcall)}, keys, argv) end, function(failure)
+	local function lineAt(level) return tonumber(string.match(select(2, pcall(error, '', level + 2)), ':(%d+): $')) end
+	local own = lineAt(1)
+	line = lineAt(2) or lineAt(3) or 0
+	if line == own then line = lineAt(2) ~= own and lineAt(4) or 0 end
+	return failure
+end)
+if ok and not checker then return result end
+result = (checker or newChecker(commands, common, plan, mode)).finish(wrote, ok, result, line)
+if ok or checker and checker.stopped then return result end
+error(result, 0)
