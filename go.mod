@@ -19,7 +19,7 @@ require (
 	github.com/tidwall/redcon v1.6.4 // the RPC server on the peer port
 	github.com/urfave/cli/v2 v2.27.7 // the command line
 	github.com/yuin/goldmark v1.8.7 // the manual as HTML
-	github.com/yuin/gopher-lua v1.1.2 // tests: runs scripts in the simulator's model of Redis
+	github.com/yuin/gopher-lua v1.1.2 // parses scripts to find their keys; also runs them in the simulator
 	go.etcd.io/bbolt v1.5.1 // the node's identity and last table on disk
 	go.opentelemetry.io/contrib/bridges/prometheus v0.73.0 // exports Prometheus metrics to OpenTelemetry
 	go.opentelemetry.io/otel v1.48.0 // span attributes and status codes

@@ -235,3 +235,15 @@ func TestCheckedFunctionRepliesLikeRedis(t *testing.T) {
 	c.same("FUNCTION", "DELETE", "Fn")
 	c.same("FCALL", "Fn", "1", "k")
 }
+
+func TestCheckedFunctionCanBeKilled(t *testing.T) {
+	c := newChecked(t)
+	for _, server := range c.servers {
+		server.Do(t, "CONFIG", "SET", "busy-reply-threshold", "10")
+	}
+	c.routed.wantPart("f", "FUNCTION LOAD", libraryOf("f", unprovable+"while true do end"))
+	c.routed.send("FCALL f 1 k\r\n")
+	operator := dialWire(t, c.r)
+	resptest.WaitFor(t, "the kill", func() bool { return operator.do("FUNCTION", "KILL") == okText })
+	c.routed.wantNextPart("killed by user")
+}

@@ -249,6 +249,8 @@ func (c *scriptCall) identify() {
 	case c.function != nil:
 		c.script, c.entry = c.function.analyze(known)
 		key.function = c.function.Name
+	case c.g.l.scriptMode() == scripts.Allow && c.g.l.hot == nil && c.s.tracking == nil: // nothing depends on the code
+		c.script = known.unknown(nil)
 	case isFunction(c.Request):
 		c.script = known.unknown(c.Args[1])
 	default:
@@ -266,14 +268,10 @@ func (c *scriptCall) assess(now *scripts.Situation) {
 	if c.script.Compiled == scripts.SyntaxError || c.entry.UsesOnlyDeclared() && !now.Outdated && now.Mode != scripts.Deny {
 		return
 	}
-	c.scope = c.AppendScope(c.g.scope[:0], p, c.DB)
-	for _, key := range c.inputs().Keys {
-		if !c.scope.Includes(key) {
-			c.scope = slices.Insert(c.scope, 0, topology.Selector{Kind: topology.SelectKey, Text: string(key)})
-		}
+	c.shape, now.Reach = shapeOf(&h.shapes, p, c.Request), analysis.Unknown
+	if c.setScope() {
+		now.Reach = c.entry.Reach(c.inputs(), c.scope)
 	}
-	c.g.scope, c.shape = c.scope, shapeOf(&h.shapes, p, c.Request)
-	now.Reach = c.entry.Reach(c.inputs(), c.scope)
 	_, whole := p.DatabaseSlot(c.DB)
 	if whole && !code.NamesDatabase() && !(code.Computed && now.Mode == scripts.Check) {
 		now.Reach = min(now.Reach, analysis.Inside)
@@ -285,6 +283,23 @@ func (c *scriptCall) assess(now *scripts.Situation) {
 	if !now.Due {
 		now.Due, now.Throttled = l.now >= c.shape.next, !l.keySampler.affords(c.shape)
 	}
+}
+
+// setScope sets the keys that the call may use. It returns false if comparing all its declared keys with them would take too long.
+func (c *scriptCall) setScope() (isSmall bool) {
+	const maxComparisons = 1 << 14
+	scope := c.AppendScope(c.g.scope[:0], c.g.l.table.Placement, c.DB)
+	isSmall = len(scope)*len(c.Keys) <= maxComparisons
+	var declared topology.Scope
+	for _, key := range c.inputs().Keys {
+		if !isSmall || !scope.Includes(key) {
+			declared = append(declared, topology.Selector{Kind: topology.SelectKey, Text: string(key)})
+		}
+	}
+	if c.scope = slices.Insert(scope, 0, declared...); isSmall {
+		c.g.scope = c.scope
+	}
+	return isSmall
 }
 
 // account updates the schedules for a call that is about to be sent.

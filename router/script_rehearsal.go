@@ -125,7 +125,7 @@ func (c *scriptCall) rehearse(user string, now scripts.Situation, d scripts.Deci
 		reply, report := wrapper.Unwrap(reply, "", &c.plan)
 		c.history.slow, w.done = l.now-sent >= slowRehearsal, !c.lostWrapper(wrapper, reply)
 		switch {
-		case report == nil && c.history.slow && resp.IsError(reply): // it was killed or has timed out, and would block the server again
+		case report == nil && resp.IsError(reply) && (c.history.slow || bytes.Contains(reply, []byte("killed by user"))): // it was killed or has timed out, and would block the server again
 			w.failure = bytes.Clone(reply)
 		case report != nil:
 			c.restore(wrapper, frame)

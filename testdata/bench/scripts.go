@@ -10,7 +10,6 @@ import (
 	"slices"
 	"time"
 
-	"codis/router/resp"
 	"codis/testdata/lab"
 )
 
@@ -35,11 +34,12 @@ func scriptWorkloads(o options) []workload {
 			command: []string{command, code, "1", "{user:__rand_int__}", "100"}}
 	}
 	return []workload{
-		{name: "scripts-bullmq", title: "BullMQ job", requests: o.requests * 3 / 40},
 		call("eval", "rate limiter by EVAL", 1, "EVAL", limiter),
 		call("fcall", "rate limiter by FCALL", 1, "FCALL", "limiter"),
 		call("hset", "30 HSETs on computed keys", 8, "EVAL", hashes),
 		call("fenced", "30 HSETs in the fence", 8, "EVAL", opaqueHashes),
+		// This comes last, because the job for its rule makes the servers keep a replication backlog.
+		{name: "scripts-bullmq", title: "BullMQ job", requests: o.requests * 3 / 40},
 	}
 }
 
@@ -54,20 +54,25 @@ func (b *bench) measureScripts(ctx context.Context, r *report) error {
 		return err
 	}
 	for _, w := range wanted {
-		var samples [2][]sample
-		for turn := range 2 * b.rounds {
-			i := (turn + turn/2) % 2
+		var samples [3][]sample // plain, checked and unchecked
+		for turn := range 3 * b.rounds {
+			variant := (turn + turn/3) % 3
+			i := min(variant, 1)
+			if _, err := lab.Do(ctx, routes[1].addr(), time.Minute, "CODIS.CONFIG", "SET", "script-keys", []string{"check", "check", "allow"}[variant]); err != nil {
+				return err
+			}
 			before, failed := totalCPU(pids[i])
 			err := b.runScripts(ctx, w, routes[i])
 			after, failedAgain := totalCPU(pids[i])
 			if err = errors.Join(err, failed, failedAgain); err != nil {
 				return fmt.Errorf("%s: %s: %w", w.name, routes[i].name, err)
 			}
-			samples[i] = append(samples[i], sample{cpu: float64((after - before).Microseconds()) / float64(w.requests)})
+			samples[variant] = append(samples[variant], sample{cpu: float64((after - before).Microseconds()) / float64(w.requests)})
 		}
 		plain, checked := medians(samples[0]).cpu, medians(samples[1]).cpu
 		r.addControl(w.title, "plain server CPU, us", plain, 0)
 		r.addControl(w.title, "servers behind a node / plain", checked/plain, scriptGoal)
+		r.addControl(w.title, "the same with script-keys allow", medians(samples[2]).cpu/plain, 0)
 	}
 	return nil
 }
@@ -89,12 +94,7 @@ func (b *bench) startScriptTargets(ctx context.Context) (routes []target, pids [
 	}
 	routes = []target{routes[0], {name: codis, port: nodes[0].Port}}
 	for _, t := range routes {
-		client, err := resp.Dial(ctx, resp.ClientOptions{Addr: t.addr()})
-		if err != nil {
-			return nil, pids, err
-		}
-		_, err = client.Do(ctx, "FUNCTION", "LOAD", "#!lua name=bench\nredis.register_function('limiter', function(KEYS, ARGV) "+limiter+" end)")
-		if client.Close(); err != nil {
+		if _, err := lab.Do(ctx, t.addr(), time.Minute, "FUNCTION", "LOAD", "#!lua name=bench\nredis.register_function('limiter', function(KEYS, ARGV) "+limiter+" end)"); err != nil {
 			return nil, pids, err
 		}
 	}

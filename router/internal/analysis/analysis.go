@@ -4,7 +4,6 @@ package analysis
 
 import (
 	"bytes"
-	"maps"
 	"slices"
 	"strings"
 
@@ -35,6 +34,12 @@ type Code struct {
 	Exposed bool
 	// Names holds the string constants that name a command, as they are spelled.
 	Names map[string]*command.Command
+	// Calls counts the places that run each of them.
+	Calls map[string]int
+	// UsesMoreAPI is set if the code uses a field of the API other than call and pcall.
+	UsesMoreAPI bool
+	// Declared is the highest constant index into KEYS.
+	Declared int
 	// TailCall is the line of the last "return redis.call(...)", or 0.
 	TailCall int
 
@@ -51,8 +56,9 @@ type Entry struct {
 	// Writes is set if a call may change anything.
 	Writes bool
 	// unknown is set if a call may use keys that are not listed.
-	unknown bool
-	keys    []access
+	unknown   bool
+	keys      []access
+	completed bool
 }
 
 // access is the use of a key.
@@ -91,14 +97,13 @@ func analyze(text []byte, known *command.Catalog, walk func(*walker, []ast.Stmt)
 	}
 	changed := map[any]bool{}
 	for steps := 0; steps < maxSteps; {
-		code := &Code{Parsed: true, Names: map[string]*command.Command{}, globals: map[string]bool{}, functions: map[string]*Entry{}, shared: new(Entry)}
+		code := &Code{Parsed: true, Names: map[string]*command.Command{}, Calls: map[string]int{},
+			globals: map[string]bool{}, functions: map[string]*Entry{}, shared: new(Entry)}
 		w, before := &walker{code: code, known: known, entry: code.shared, changed: changed, steps: steps}, len(changed)
 		walk(w, chunk)
 		if steps = w.steps; len(changed) == before && steps < maxSteps {
 			code.Computed = code.Computed || code.Exposed
-			for _, e := range append(slices.Collect(maps.Values(code.functions)), code.shared) {
-				e.complete(code)
-			}
+			code.shared.complete(code)
 			return code
 		}
 	}
@@ -117,15 +122,19 @@ func (e *Entry) complete(c *Code) {
 			a.certain = a.certain && !c.Exposed
 			distinct = append(distinct, a)
 		default:
-			e.unknown = true
+			e.keys, e.unknown, e.completed = distinct, true, true
+			return
 		}
 	}
-	e.keys = distinct
+	e.keys, e.completed = distinct, true
 }
 
 // Entry returns the entry point for a function's name, or for "" that of a script.
 func (c *Code) Entry(function string) *Entry {
 	if e := c.functions[strings.ToLower(function)]; e != nil {
+		if !e.completed {
+			e.complete(c)
+		}
 		return e
 	}
 	return c.shared

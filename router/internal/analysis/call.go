@@ -159,6 +159,9 @@ func (w *walker) command(args []value) {
 		request[i] = []byte(text)
 	}
 	cmd := w.known.Find(request)
+	if cmd != nil {
+		w.code.Calls[string(request[0])]++
+	}
 	keys, ok := keysOf(cmd, args, request)
 	if !ok {
 		keys, w.code.Computed = []value{nil}, w.code.Computed || cmd == nil

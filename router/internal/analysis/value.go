@@ -103,9 +103,12 @@ type variable struct {
 	ambiguous bool
 }
 
-func (v *variable) find(name string) *variable {
-	for v != nil && *v.name != name {
-		v = v.outer
+// find returns the innermost variable of a name, or nil.
+func (w *walker) find(v *variable, name string) *variable {
+	for n := 0; v != nil && *v.name != name; n++ {
+		if v = v.outer; n > maxDepth {
+			w.steps = maxSteps
+		}
 	}
 	return v
 }

@@ -206,7 +206,7 @@ func (w *walker) local(s *ast.LocalAssignStmt) {
 	// The parser returns the same tree for "local function f", which can call itself, as for "local f = function".
 	if f, ok := nth(values, 0).(*closure); ok && len(s.Names) == 1 && s.Exprs[0] == ast.Expr(f.FunctionExpr) {
 		self := *w.scope
-		self.ambiguous, f.scope = outer.find(s.Names[0]) != nil || isBuiltin(s.Names[0]), &self
+		self.ambiguous, f.scope = w.find(outer, s.Names[0]) != nil || isBuiltin(s.Names[0]), &self
 	}
 }
 
@@ -230,7 +230,7 @@ func (w *walker) assign(target ast.Expr) {
 		w.edit(w.expr(t.Object))
 		w.escape(w.expr(t.Key))
 	case *ast.IdentExpr:
-		if v := w.scope.find(t.Value); v != nil && !v.ambiguous {
+		if v := w.find(w.scope, t.Value); v != nil && !v.ambiguous {
 			w.changed[v.name] = true
 			w.code.Stateful = w.code.Stateful || v.persistent && !w.loading
 		} else {
@@ -348,7 +348,7 @@ func (w *walker) noteConstant(text string) {
 }
 
 func (w *walker) lookUp(name string) value {
-	if v := w.scope.find(name); v != nil {
+	if v := w.find(w.scope, name); v != nil {
 		if v.ambiguous {
 			w.steps = maxSteps
 		}
@@ -375,12 +375,17 @@ func (w *walker) field(e *ast.AttrGetExpr) value {
 	object := w.expr(e.Object)
 	if name, ok := e.Key.(*ast.StringExpr); ok {
 		if table, ok := object.(global); ok {
+			w.code.globals[string(table)+"."+name.Value] = true
+			w.code.UsesMoreAPI = w.code.UsesMoreAPI || table == "redis" && name.Value != "call" && name.Value != "pcall"
 			return table + "." + global(name.Value)
 		}
 		return nil
 	}
 	index, _ := w.expr(e.Key).(integer)
 	if table, ok := object.(input); ok {
+		if partKind(table) == fromKeys {
+			w.code.Declared = max(w.code.Declared, int(index))
+		}
 		return template{{kind: partKind(table), index: int(index)}}
 	}
 	w.escape(object)

@@ -1,7 +1,7 @@
 -- The body of newChecker, with dryrun.lua. It finds the keys of any command, and compares them with the call's scope.
--- Plan in wrapper.go describes the arguments.
+-- Plan in wrapper.go describes the arguments, and describeCommands the string `commands`.
 
-local commands, common, plan, mode = ...
+local plan, mode = ...
 local find, match, sub, lower, pcallOf = string.find, string.match, string.sub, string.lower, redis.pcall
 local nonce, home, at = match(plan, '^(%w+) [%w_]* (%d+) ()')
 local fenced, tracks, reports = find(mode, 'f'), find(mode, 't'), find(mode, '[srkt]')
@@ -9,11 +9,14 @@ local self, db, scopes, scope = {}, home, {}
 while at <= #plan do
 	local sign, kind, length, start = match(plan, '^(.)(.)(%d+):()', at)
 	at = start + length
+	local one = {sign == '+', kind, sub(plan, start, at - 1), at}
 	if kind == 'd' then
-		scope = {}
-		scopes[sub(plan, start, at - 1)] = scope
+		scope = {k = {}, t = {}}
+		scopes[one[3]] = scope
 	else
-		scope[#scope + 1] = {sign == '+', kind, sub(plan, start, at - 1)}
+		-- Keys and tags can be many, so they have an index. The list has all other entries, and the exclusions.
+		if scope[kind] then scope[kind][one[3]] = scope[kind][one[3]] or one end
+		if not scope[kind] or not one[1] then scope[#scope + 1] = one end
 	end
 end
 
@@ -24,11 +27,16 @@ local function tagOf(key) return match(key, '^[^{]*{([^}]*)}') end
 local function includes(key, isPrefix)
 	local tag = tagOf(key)
 	if tag then isPrefix = false else tag = key end
-	for _, one in ipairs(scopes[db] or {}) do
-		local kind, text = one[2], one[3]
-		if isPrefix and not one[1] and starts(text, key) then return false end
-		if kind == 'p' and starts(tag, text) or not isPrefix and (kind == 'k' and text == key or kind == 't' and text == tag) then return one[1] end
+	local scope = scopes[db]
+	if not scope then return false end
+	local first, byTag = not isPrefix and scope.k[key], not isPrefix and scope.t[tag]
+	if not first or byTag and byTag[4] < first[4] then first = byTag end
+	for _, one in ipairs(scope) do
+		if first and first[4] < one[4] then break end
+		if isPrefix and not one[1] and starts(one[3], key) then return false end
+		if one[2] == 'p' and starts(tag, one[3]) then return one[1] end
 	end
+	return first and first[1]
 end
 
 -- isCleared reports whether no key that matches a pattern can have left the scope by its hash tag.
@@ -54,7 +62,9 @@ end
 local current, reads
 local function isPermitted()
 	local ok, permitted = pcall(redis.acl_check_cmd or type, unpack(current))
-	return ok and permitted
+	if ok then return permitted end
+	local reason = lower(tostring(type(permitted) == 'table' and permitted.err or permitted))
+	return not find(reason, 'invalid command') and not find(reason, 'must be strings')
 end
 
 -- note handles one access. The server itself rejects a command that the caller may not run, which must reveal nothing.
@@ -85,11 +95,6 @@ end
 
 local function isOption(arg, name) return lower(match(arg, '^%Z*')) == name end
 
--- checkAll makes the wrapper pass every command to the checker.
-local function checkAll()
-	for name in pairs(common) do common[name] = nil end
-end
-
 local function useSort(args)
 	useKey(args[1])
 	for i = 2, #args - 1 do
@@ -116,7 +121,7 @@ local function useSpecial(name, args)
 	end
 	if name == 'select' then
 		if pcallOf(name, args[1]).ok then db = args[1] end
-		checkAll()
+		self.seesAll = true
 	elseif name == 'keys' then
 		usePattern(args[1])
 	elseif name == 'scan' then
@@ -176,8 +181,7 @@ local function textOf(arg)
 end
 
 local function stop()
-	self.stopped = true
-	checkAll()
+	self.stopped, self.seesAll = true, true
 	error('stopped')
 end
 

@@ -86,10 +86,7 @@ local function dryRun(run, keys, argv)
 		return own
 	end
 	local function ignore() end
-	local saved = {}
-	for name, kind in pairs(common) do saved[name] = kind end
 	pcall(run, {call = simulate(redis.call), pcall = simulate(pcallOf), log = ignore, set_repl = ignore}, copy(keys), copy(argv))
-	for name, kind in pairs(saved) do common[name] = kind end
 	if db ~= home then pcallOf('select', home) end
 	if redis.setresp then redis.setresp(2) end
 	db, wrote, self.stopped = home, false, outside
@@ -100,7 +97,7 @@ function self.begin(run, keys, argv)
 	if find(mode, '[drk]') then dryRun(run, keys, argv) end
 	if outside or find(mode, '[rk]') then return true end
 	report, reported, reportedDB, partial = {}, {}, home, false
-	if reports then checkAll() end
+	self.seesAll = reports
 end
 
 return self

@@ -2,6 +2,7 @@ package scripts
 
 import (
 	"bytes"
+	"cmp"
 	_ "embed"
 	"fmt"
 	"maps"
@@ -79,8 +80,8 @@ func newWrapper(s *Source, f Form) *Wrapper {
 
 // program returns the source's code, on its original lines, followed by one line with the wrapper.
 func (s *Source) program(f Form) (text []byte) {
-	code := s.Code
-	needs := map[string]bool{"": true, "library": s.isLibrary, "exposed": code.Exposed, "reflects": code.Reflects(),
+	code, own := s.Code, specialize(s.Code)
+	needs := map[string]bool{"pcall": code.Exposed || code.Uses("redis.pcall"), "api": code.Exposed || code.UsesMoreAPI, "library": s.isLibrary, "exposed": code.Exposed, "reflects": code.Reflects(),
 		"catches": code.Uses("pcall", "xpcall", "coroutine")}
 	shebang, body := analysis.CutShebang(s.Text)
 	if shebang != nil {
@@ -91,24 +92,30 @@ func (s *Source) program(f Form) (text []byte) {
 		alias = "server"
 	}
 	text = fmt.Appendf(text, "%s%s\nend ", scriptHead(alias), body)
-	text = fmt.Appendf(text, "local isLibrary,commands,common=%t,'%s',{%s}local function newChecker(...)", s.isLibrary, s.describeCommands(), commonCommands(code))
-	if f.Cached {
-		text = append(text, checker()...)
-	} else { // most calls need not compile it
-		text = fmt.Appendf(text, "return loadstring([==[%s]==],'checker')(...)", checker())
+	layout := "local function newChecker(...)local commands='%s' %s"
+	if !f.Cached { // most calls need not compile it
+		layout = "local function newChecker(...)return loadstring([==[local commands='%s' %s]==],'checker')(...)"
 	}
+	text = fmt.Appendf(text, layout, s.describeCommands(), checker())
 	text = append(text, " end"...)
 	for _, section := range sections() {
-		if needs[section[0]] {
-			text = append(append(text, ' '), section[1]...)
+		if !slices.ContainsFunc(strings.Fields(section[0]), func(condition string) bool { return !needs[condition] }) {
+			text = append(append(text, ' '), own.Replace(section[1])...)
 		}
 	}
 	return text
 }
 
-// commonCommands returns the Lua table fields for the named commands whose keys are their first arguments.
-func commonCommands(code *analysis.Code) (fields []byte) {
-	for _, name := range slices.Sorted(maps.Keys(code.Names)) {
+// specialize returns the parts of wrapper.lua that depend on the code. They recognize the named commands whose keys are their first
+// arguments, the most frequent first. Building a table in each call would cost more than these comparisons.
+func specialize(code *analysis.Code) *strings.Replacer {
+	var declared, writes, reads, others string
+	for i := range min(max(code.Declared, 1), 16) {
+		declared += fmt.Sprintf("[keys[%d]or keys]=true,", i+1) // a missing key must not be nil
+	}
+	names := slices.Sorted(maps.Keys(code.Names))
+	slices.SortStableFunc(names, func(a, b string) int { return code.Calls[b] - code.Calls[a] })
+	for _, name := range names {
 		c, last := code.Names[name], 0
 		switch {
 		case c.Subs != nil, analysis.IsSpecial(c), c.Flags&(command.FlagMovableKeys|command.FlagNoScript) != 0:
@@ -122,12 +129,16 @@ func commonCommands(code *analysis.Code) (fields []byte) {
 		default:
 			last = 1 + c.Last
 		}
-		if !analysis.IsRead(c) {
-			last = -last
+		switch {
+		case last != 2:
+			others += fmt.Sprintf("if name==%q then last,writes=%d,%t else", name, last, !analysis.IsRead(c))
+		case analysis.IsRead(c):
+			reads += fmt.Sprintf("name==%q or ", name)
+		default:
+			writes += fmt.Sprintf("name==%q or ", name)
 		}
-		fields = fmt.Appendf(fields, "[%q]=%d,", name, last)
 	}
-	return fields
+	return strings.NewReplacer("DECLARED", declared, "WRITES_ONE", writes+"false", "READS_ONE", reads+"false", "OTHERS", cmp.Or(others, "do")+" end")
 }
 
 // describeCommands returns " name=" with the arity, r or w, and the key layout of each command that the code may run.
@@ -204,9 +215,8 @@ func (w *Wrapper) Request(call [][]byte, p *Plan) []byte {
 		dst = resp.AppendBulk(dst, arg)
 	}
 	buf := make([]byte, 0, 256)
-	for _, one := range p.likely() {
-		dst = resp.AppendBulk(dst, appendPattern(buf, one, p.FirstKey))
-	}
+	prefix, other := p.likely()
+	dst = resp.AppendBulk(resp.AppendBulk(dst, prefix), appendPattern(buf, other, p.FirstKey))
 	dst = resp.AppendBulk(resp.AppendBulk(dst, p.appendScopes(buf)), p.appendMode(buf))
 	if w.program != nil {
 		dst = resp.AppendBulk(dst, w.program)
@@ -214,26 +224,32 @@ func (w *Wrapper) Request(call [][]byte, p *Plan) []byte {
 	return dst
 }
 
-// likely returns the two selectors that most keys are expected to match. They precede any exclusion, so a match is final.
-func (p *Plan) likely() (two [2]topology.Selector) {
+// likely describes where most keys are expected. A key that starts with prefix is in the scope if the prefix has a hash tag, or the key
+// has no brace. other precedes any exclusion, so its keys are in the scope too.
+func (p *Plan) likely() (prefix []byte, other topology.Selector) {
+	key := p.FirstKey
+	tag := topology.HashTag(key)
+	if prefix = []byte("{"); len(tag) < len(key) && p.Scope.Includes(key) { // no key passes with a lone brace
+		prefix = key[:bytes.IndexByte(key, '{')+len(tag)+2]
+	}
 	for _, one := range p.Scope {
 		switch {
 		case one.Excludes:
-			return two
-		case one.Kind != topology.SelectTag && strings.Contains(one.Text, "{"), strings.Contains(one.Text, "}"):
-		case two[0].Kind == 0 && (topology.Scope{one}).Includes(p.FirstKey) && (one.Kind == topology.SelectPrefix || one.Text != string(p.FirstKey)):
-			two[0] = one
-		case one.Text != string(p.FirstKey) && two[1].Kind != topology.SelectPrefix, two[1].Kind == 0:
-			two[1] = one
+			return prefix, other
+		case strings.ContainsAny(one.Text, "{}"):
+		case one.Kind == topology.SelectPrefix && len(tag) == len(key) && one.Text != "" && bytes.HasPrefix(key, []byte(one.Text)):
+			prefix = key[:len(one.Text)]
+		case other.Kind == 0, other.Kind != topology.SelectPrefix && one.Text != string(key):
+			other = one
 		}
 	}
-	return two
+	return prefix, other
 }
 
 // appendPattern appends a Lua pattern that matches only keys of a selector: those with a hash tag if like has one, or else those without.
 func appendPattern(dst []byte, one topology.Selector, like []byte) []byte {
 	before, after := "^", "$"
-	switch tagged := len(topology.HashTag(like)) < len(like) || one.Text == string(like) || strings.Contains(one.Text, "{"); {
+	switch tagged := len(topology.HashTag(like)) < len(like) || one.Text == string(like); {
 	case one.Kind == 0:
 		return append(dst, "^[^%z%Z]"...) // matches nothing
 	case one.Kind == topology.SelectPrefix && one.Text == "":

@@ -1,39 +1,62 @@
--- Runs the function `script` with an API that sees its commands. wrapper.go defines `script`, `commands`, `newChecker` and `common`.
+-- Runs the function `script` with an API that sees its commands. wrapper.go defines `script` and `newChecker`.
 -- This part runs in every call, so it only lets common commands on keys of the scope pass, and leaves the rest to checker.lua.
 -- The code is joined into one line, so comments take whole lines. A section from IF to END is omitted unless the script needs it.
+-- The function specialize replaces DECLARED, WRITES_ONE, READS_ONE and OTHERS.
 
 local keys, argv, find, type = KEYS, ARGV, string.find, type
-local n, first = #argv, keys[1]
-local near, other, plan, mode = argv[n - 3], argv[n - 2], argv[n - 1], argv[n]
+local n = #argv
+local prefix, pattern, plan, mode = argv[n - 3], argv[n - 2], argv[n - 1], argv[n]
 argv[n], argv[n - 1], argv[n - 2], argv[n - 3] = nil
+-- known has the keys that are in the scope. It starts with those that the script takes from KEYS.
+local known, tagged = {DECLARED}, find(prefix, '}', 1, true)
 local checker, wrote
+
+local function isNear(key)
+	if checker and checker.seesAll or type(key) ~= 'string' then return end
+	if find(key, prefix, 1, true) == 1 and (tagged or not find(key, '{', 1, true)) or find(key, pattern) then
+		known[key] = true
+		return true
+	end
+end
 
 local function watch(call)
 	return function(...)
-		local name, key = ...
-		-- The magnitude is the position of the last key, and a negative sign marks a write.
-		local kind = common[name]
-		if kind == 2 or kind == -2 then
-			if key ~= first and not (type(key) == 'string' and (find(key, near) or find(key, other))) then kind = nil end
-		elseif kind then
-			local args, last = {...}, kind < 0 and -kind or kind
-			for i = 2, last < #args and last or #args do
-				key = args[i]
-				if key ~= first and not (type(key) == 'string' and (find(key, near) or find(key, other))) then kind = nil end
+		local name, key, second = ...
+		if WRITES_ONE then
+			if known[key] or isNear(key) then
+				wrote = true
+				return call(...)
+			end
+		elseif READS_ONE then
+			if known[key] or isNear(key) then return call(...) end
+		else
+			-- This sets last to the position of a common command's last key.
+			local last, writes
+			OTHERS
+			local args, passes = last and second and {...}, last and (last == 1 or known[key] or isNear(key))
+			for i = 3, passes and args and math.min(last, #args) or 0 do passes = passes and (known[args[i]] or isNear(args[i])) end
+			if passes then
+				wrote = wrote or writes
+				return call(...)
 			end
 		end
-		if not kind then
-			checker = checker or newChecker(commands, common, plan, mode)
-			checker.check(...)
-		elseif kind < 0 then
-			wrote = true
-		end
+		checker = checker or newChecker(plan, mode)
+		checker.check(...)
+		if checker.seesAll then known = {} end
 		return call(...)
 	end
 end
 
 local function run(api, keys, argv)
+	if not api then
+		api, keys, argv = {call = watch(redis.call)}, KEYS, ARGV
+		-- IF pcall
+		api.pcall = watch(redis.pcall)
+		-- END
+	end
+	-- IF api
 	setmetatable(api, {__index = redis})
+	-- END
 	local pcall, xpcall, coroutine, G, loadstring, load, getfenv = pcall, xpcall, coroutine
 	-- IF exposed
 	for name, value in pairs(redis) do api[name] = rawget(api, name) or value end
@@ -42,7 +65,11 @@ local function run(api, keys, argv)
 	-- A script must not survive being stopped, or a loop around pcall would never end.
 	local function pass(ok, ...)
 		if checker and checker.stopped then error('stopped') end
-		if isLibrary and not ok and type((...)) == 'string' then return ok, (string.gsub(..., '^user_script:', 'user_function:')) end
+		-- END
+		-- IF catches library
+		if not ok and type((...)) == 'string' then return ok, (string.gsub(..., '^user_script:', 'user_function:')) end
+		-- END
+		-- IF catches
 		return ok, ...
 	end
 	local function guard(catch) return function(...) return pass(catch(...)) end end
@@ -85,13 +112,14 @@ local function run(api, keys, argv)
 end
 
 if mode ~= 'f' then
-	checker = newChecker(commands, common, plan, mode)
-	if checker.begin(run, keys, argv) then return checker.finish(false, true) end
+	checker = newChecker(plan, mode)
+	if checker.begin(run, KEYS, argv) then return checker.finish(false, true) end
+	if checker.seesAll then known = {} end
 end
 
 -- line is where the script failed, or 0 if a tail call has removed its frame.
 local line
-local ok, result = xpcall(function() return run({call = watch(redis.call), pcall = watch(redis.pcall)}, keys, argv) end, function(failure)
+local ok, result = xpcall(run, function(failure)
 	local function lineAt(level) return tonumber(string.match(select(2, pcall(error, '', level + 2)), ':(%d+): $')) end
 	local own = lineAt(1)
 	line = lineAt(2) or lineAt(3) or 0
@@ -99,6 +127,6 @@ local ok, result = xpcall(function() return run({call = watch(redis.call), pcall
 	return failure
 end)
 if ok and not checker then return result end
-result = (checker or newChecker(commands, common, plan, mode)).finish(wrote, ok, result, line)
+result = (checker or newChecker(plan, mode)).finish(wrote, ok, result, line)
 if ok or checker and checker.stopped then return result end
 error(result, 0)
