@@ -16,7 +16,7 @@ const auditedEntries = 8
 var aclLogFrame = resp.AppendCommandStrings(nil, "ACL", "LOG", fmt.Sprint(auditedEntries))
 
 // ignoredDenialText starts the reply to a call that has caught a denial.
-const ignoredDenialText = "-CROSSSLOT the script has used a key outside its slot and ignored the error, so its result is wrong; its other writes remain"
+const ignoredDenialText = "-CROSSSLOT the script has used a key outside its slot and ignored the error, so its result is wrong"
 
 // aclAudit detects that a confined call has hidden a denial with pcall, from the server's ACL LOG before and after it (COMMANDS N8).
 type aclAudit struct {
@@ -72,6 +72,6 @@ func (c *scriptCall) audited(a *aclAudit) *rewrite {
 		} else {
 			c.history.lists = true
 		}
-		return fmt.Appendf(nil, "%s (with script-keys check, a call may use only the slot and database of its keys; the next one gets a rule, or an error that names it)\r\n", bytes.TrimSpace(reply))
+		return fmt.Appendf(nil, "%s (with script-keys check, this call may use only the slot of its keys, and no SELECT; its other writes remain)\r\n", bytes.TrimSpace(reply))
 	}}
 }

@@ -247,3 +247,34 @@ func TestCheckedFunctionCanBeKilled(t *testing.T) {
 	resptest.WaitFor(t, "the kill", func() bool { return operator.do("FUNCTION", "KILL") == okText })
 	c.routed.wantNextPart("killed by user")
 }
+
+func TestDryRunFollowsTheScriptsOwnWrites(t *testing.T) {
+	c := newChecked(t)
+	for i, one := range []struct{ setup, condition string }{
+		{"RPUSH K a", "r('lmpop', 1, K, 'left')[2][1] == 'a'"},
+		{"ZADD K 1 a 2 b", "r('zmpop', 1, K, 'max', 'count', 2)[2][1][1] == 'b'"},
+		{"XGROUP CREATE K g $ MKSTREAM;XADD K 5-1 f v", "r('xreadgroup', 'group', 'g', 'c', 'streams', K, '>')[1][2][1][1] == '5-1'"},
+		{"SET K 9", "r('incrbyfloat', K, 1.5) == '10.5'"},
+		{"ZADD K 9 a", "tonumber(r('zincrby', K, 1, 'a')) == 10"},
+		{"RPUSH K a", "r('rpush', K, 'b', 'c') == 3 and r('lpop', K) and r('llen', K) == 2"},
+		{"SADD K a", "r('srem', K, 'a') and r('scard', K) == 0"},
+		{"ZADD K 1 a", "r('zadd', K, 2, 'b') and r('zcard', K) == 2"},
+		{"DEL K", "r('hset', K, 'f', 1) and r('exists', K) == 1"},
+	} {
+		const script = "local r, K = redis.call, KEYS[1] if %s (%s) then r('incr', 'far') end return 1"
+		key := fmt.Sprint("k", i)
+		for line := range strings.SplitSeq(one.setup, ";") {
+			c.same(strings.Fields(strings.Replace(line, " K", " "+key, 1))...)
+		}
+		c.routed.wantPart("-CROSSSLOT", "EVAL", fmt.Sprintf(script, "", one.condition), "1", key)
+		c.same("EVAL", fmt.Sprintf(script, "not", one.condition), "1", key) // it would get further if the first call had written
+	}
+}
+
+func TestStatefulFunctionListsItsOwnTag(t *testing.T) {
+	c := newChecked(t)
+	c.same("FUNCTION", "LOAD", libraryOf("f", keepsState+"redis.call('set', KEYS[1] .. ARGV[1], 1) return #redis.call('keys', KEYS[1] .. '*')"))
+	for i := range 3 * firstRehearsals {
+		c.same("FCALL", "f", "1", "{k}", fmt.Sprint(i))
+	}
+}

@@ -146,6 +146,7 @@ func (c *scriptCall) rehearsed(report *scripts.Report, mode scripts.Mode, d scri
 		}
 	}
 	w.keys, w.complete = run.Included, !report.Partial
+	h.lists = h.lists || report.Listed && d.Confine // the ACL permits KEYS and SCAN only after a rehearsal
 	c.noteLists(&w.listing, report)
 	h.busy = h.busy || slices.ContainsFunc(run.Included, func(key []byte) bool {
 		return !bytes.Equal(key, c.Anchor) && !slices.ContainsFunc(c.inputs().Keys, func(own []byte) bool { return bytes.Equal(own, key) })

@@ -31,7 +31,7 @@ const (
 	maxRepeats = 4
 
 	stoppedText     = "; it was stopped there, and its earlier writes remain"
-	unwrittenText   = "; it has written nothing"
+	unwrittenText   = "; the script has written nothing"
 	lostWrapperText = "-TRYAGAIN the script was not run, because the server's script cache was flushed\r\n"
 )
 
@@ -74,7 +74,8 @@ func (c *scriptCall) request(d scripts.Decision) (*scripts.Wrapper, []byte) {
 		g.nonce = rand.Text()[:tokenSize]
 	}
 	*p = scripts.Plan{Decision: d, Nonce: g.nonce, DB: c.DB, Scope: c.scope, FirstKey: firstKey(c.Request), ReadOnly: c.Cmd.Flags.Has(command.FlagReadonly)}
-	if c.waited != nil {
+	queued, _ := c.s.txn.counts()
+	if p.InTransaction = queued > 1; c.waited != nil {
 		p.Cleared = c.waited.cleared
 	}
 	if script.Code.NamesDatabase() || c.history.selects {

@@ -48,7 +48,7 @@ local function isCleared(pattern)
 end
 
 -- The report lists commands that use the same keys as the script. It has a few of the keys in the scope, or all for CLIENT TRACKING.
-local report, reported, reportedDB, room, partial, wrote, outside = {}, {}, home, 32
+local report, reported, reportedDB, room, partial, wrote, outside, listed = {}, {}, home, 32
 local function add(verb, arg)
 	if db ~= reportedDB then
 		reportedDB = db
@@ -87,6 +87,7 @@ end
 -- usePattern handles KEYS and SCAN. A SCAN that continues was checked when it started.
 local function usePattern(pattern, continues)
 	local prefix = match(pattern, '^[^*?[\\]*')
+	listed = true
 	if tagOf(prefix) then return useKey(prefix) end
 	local inside = includes(prefix, true)
 	if inside and continues then return useKey(prefix) end
@@ -215,7 +216,7 @@ function self.finish(wroteBefore, ok, result, line)
 	if ok and not reports and not outside then return result end
 	local text, replies = table.concat(report), ok or outside
 	if not replies and #text > 16384 then text, partial = sub(text, 1, 16384), true end
-	text = (outside and 's' or '-') .. ((wrote or wroteBefore) and 'w' or '-') .. (partial and 'p' or '-') .. text
+	text = (outside and 's' or '-') .. ((wrote or wroteBefore) and 'w' or '-') .. (partial and 'p' or '-') .. (listed and 'l' or '-') .. text
 	if replies then return {nonce, text, result} end
 	local mark = ' ' .. nonce .. ':' .. (line or 0) .. ':' .. string.gsub(text, '.', function(c) return string.format('%02x', string.byte(c)) end) .. ';'
 	if type(result) == 'string' then return result .. mark end

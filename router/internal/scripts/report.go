@@ -20,6 +20,8 @@ type Report struct {
 	Wrote bool
 	// Partial is set if Commands is incomplete.
 	Partial bool
+	// Listed is set if the script has used a pattern, even one with a hash tag.
+	Listed bool
 }
 
 // Unwrap returns the reply that the call would have got without the wrapper, and the report if there is one. null is the client's nil.
@@ -67,11 +69,11 @@ func (w *Wrapper) unwrapError(reply []byte, p *Plan) (_ []byte, report *Report) 
 }
 
 func parseReport(text []byte) *Report {
-	if len(text) < 3 {
+	if len(text) < 4 {
 		return nil
 	}
-	report := &Report{Stopped: text[0] == 's', Wrote: text[1] == 'w', Partial: text[2] == 'p'}
-	for text = text[3:]; len(text) > 0; {
+	report := &Report{Stopped: text[0] == 's', Wrote: text[1] == 'w', Partial: text[2] == 'p', Listed: text[3] == 'l'}
+	for text = text[4:]; len(text) > 0; {
 		scanner := resp.Scanner{Limits: resp.Limits{MaxBulk: math.MaxInt, MaxArgs: math.MaxInt}}
 		n, _ := scanner.Next(text)
 		if n == 0 || len(scanner.Args()) != 2 {

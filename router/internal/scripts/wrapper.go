@@ -191,6 +191,8 @@ type Plan struct {
 	Cleared map[int][]string
 	// ReadOnly selects the _RO form of the command, and BySHA EVALSHA.
 	ReadOnly, BySHA bool
+	// InTransaction is set if other commands run with the call, whose writes a rehearsal cannot see.
+	InTransaction bool
 }
 
 // ExtraArgs returns the number of arguments that Request appends.
@@ -306,9 +308,9 @@ func appendEntry(dst []byte, one topology.Selector) []byte {
 
 // appendMode appends a letter for each part of the decision.
 func (p *Plan) appendMode(dst []byte) []byte {
-	for i, set := range [...]bool{p.Fence, p.DryRun, p.Sample, p.Track, p.Rehearsal == ToEnd, p.Rehearsal == ToFirstKey} {
+	for i, set := range [...]bool{p.Fence, p.DryRun, p.Sample, p.Track, p.Rehearsal == ToEnd, p.Rehearsal == ToFirstKey, p.Rehearsal == ToEnd && p.InTransaction} {
 		if set {
-			dst = append(dst, "fdstrk"[i])
+			dst = append(dst, "fdstrkm"[i])
 		}
 	}
 	return dst

@@ -90,3 +90,12 @@ func TestReplacedFunctionIsCheckedOnEveryNode(t *testing.T) {
 		a.want("FCALL f 1 "+near, "near")
 	}
 }
+
+func TestScriptDependsOnItsTransaction(t *testing.T) {
+	a := newAuto(t, 1, 3)
+	const adopt = "if redis.call('exists', KEYS[1]) == 1 then return redis.call('incr', 'children') end"
+	replies, err := nodetest.DialNode(t, a.addr).Pipeline(t.Context(), []string{"MULTI"}, []string{"SET", "parent", "1"}, []string{"EVAL", adopt, "1", "parent"}, []string{"EXEC"})
+	if got := nodetest.Do(t, a.addr, "GET", "children").Text(); err != nil || got != "1" {
+		t.Errorf("got %q after %v, %v", got, replies, err)
+	}
+}
