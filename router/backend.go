@@ -115,6 +115,10 @@ type backend struct {
 	// once a connection of any kind has carried a large request.
 	largeFor  int64
 	sentLarge bool
+	// takes is set if the connection carries the pops of blocked clients, and overdue if they have exceeded backend-timeout.
+	takes, overdue bool
+	// began is set once requests may have been written.
+	began bool
 	// proven is set by the first reply, which resets the server's dial backoff.
 	proven bool
 	// mayStall is set if requests were still outstanding after the last read. If no data arrives for a tick, check sends one
@@ -271,7 +275,7 @@ func (b *backend) Ended() {
 		b.srv.markLost()
 	}
 	b.abort(errBackendClosed)
-	b.srv.probeLost()
+	b.srv.probe()
 }
 
 // abort fails all pending requests and closes the connection.
@@ -302,7 +306,8 @@ func (b *backend) Room() (space []byte, more bool) {
 
 // Readable implements poll.Handler. It matches the replies in data to the pending requests.
 func (b *backend) Readable(data []byte) {
-	b.progress = b.l.now
+	b.progress, b.overdue = b.l.now, false
+	b.srv.markReplied()
 	b.srv.stats.BytesIn += uint64(len(data))
 	defer b.l.memory.check()
 	if len(b.in) > 0 || b.skipped != nil {
@@ -435,11 +440,11 @@ func (b *backend) drop(err error) {
 	}
 	sent := b.state == backendReady && err != errBackendNoLease
 	large := err == errLargeClosed || err == errLargeEvicted
-	if sent && !b.proven && !large && !b.srv.retired && b.srv.role != routing.RoleAbandoned {
+	if sent && !b.proven && !large && !b.srv.hung && !b.srv.retired && b.srv.role != routing.RoleAbandoned {
 		b.srv.backOff(errBackendUnproven)
 	}
 	b.state = backendClosed
-	for _, conns := range [][]*backend{b.srv.conns, b.srv.durables} {
+	for _, conns := range [][]*backend{b.srv.conns, b.srv.durables, b.srv.takes, b.srv.durableTakes} {
 		if int(b.key) < len(conns) && conns[b.key] == b {
 			conns[b.key] = nil
 		}
@@ -517,7 +522,14 @@ func (b *backend) check(timeout time.Duration) {
 	if b.durable != nil {
 		timeout += b.l.table.Limits.DurableTimeout
 	}
+	if b.overdue && b.srv.hung && !b.srv.retired { // its second timeout starts when the server replies again
+		b.progress = b.l.now
+	}
 	if b.l.now-max(b.progress, b.fifo.peek().start) < int64(timeout) {
+		return
+	}
+	if b.srv.markHung(); b.takes && !b.overdue {
+		b.progress, b.overdue = b.l.now, true
 		return
 	}
 	b.abort(errBackendTimeout)

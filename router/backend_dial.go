@@ -3,6 +3,7 @@ package router
 import (
 	"context"
 	"errors"
+	"os"
 
 	"codis/router/internal/routing"
 	"codis/router/poll"
@@ -85,6 +86,7 @@ func (b *backend) opened(c socket) {
 	}
 	b.conn = c
 	b.srv.runID = b.runID
+	b.srv.markReplied()
 	if !b.recorded() {
 		b.awaitRecord()
 		return
@@ -102,7 +104,7 @@ func (b *backend) begin() {
 		b.abort(errBackendNoLease)
 		return
 	}
-	if !b.transacts {
+	if b.began = true; !b.transacts {
 		b.refuseQueued()
 	}
 	b.markDirty()
@@ -111,7 +113,12 @@ func (b *backend) begin() {
 // failed runs on the loop after a dial error.
 func (b *backend) failed(err error) {
 	b.srv.stats.DialErrors++
-	b.srv.backOff(err)
+	if b.srv.hung = false; errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, context.DeadlineExceeded) {
+		b.srv.markHung()
+	}
+	if !b.srv.hung { // otherwise the next dial waits for the server to resume
+		b.srv.backOff(err)
+	}
 	b.drop(err)
 }
 

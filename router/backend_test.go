@@ -348,7 +348,8 @@ func TestRequestsWaitForLostMaster(t *testing.T) {
 		return waiting
 	}
 	server.Kill()
-	waiting := send("SET "+key+" 2", "EXISTS "+theirs+" "+key, "SCRIPT FLUSH", "PUBLISH "+key+" x", "SUBSCRIBE x")
+	waiting := send("SET "+key+" 2", "EXISTS "+theirs+" "+key, "SCRIPT FLUSH", "PUBLISH "+key+" x")
+	dialWire(t, r).wantPart("subscribe", "SUBSCRIBE", theirs)
 	server.Restart(t)
 	for _, w := range waiting {
 		if got := w.read(); strings.HasPrefix(got, "-") {

@@ -23,7 +23,7 @@ import (
 //	                 a key has changed  ▼  │ nothing
 //	                                    take ─► element or error
 //
-// block_queue.go schedules the clients.
+// block_queue.go schedules the clients, and block_take.go sends their requests.
 
 const (
 	notFloatText      = "-ERR timeout is not a float or out of range\r\n"
@@ -58,6 +58,9 @@ type blocked struct {
 	slot     int
 	deferred []*waitEntry
 	ending   []byte
+	// takingAt is the server of the last take. leaveTake, if not nil, continues without its reply.
+	takingAt  *server
+	leaveTake func()
 	// waiting is set after the first attempt. validated is set once a server has accepted the command.
 	waiting, validated bool
 	// interrupted is set if a slot was paused during the first attempt, which must then be repeated. A take of just one key would ignore
@@ -220,7 +223,7 @@ func (w *blocked) resolveLastIDs(args [][]byte, keys []int) {
 	missing := len(wanted)
 	for _, i := range wanted {
 		frame := resp.AppendCommandStrings(nil, "XREVRANGE", string(args[keys[i]]), "+", "-", "COUNT", "1")
-		sent := w.send(w.entries[0].queue.slot, frame, ownReply, func(reply []byte, _ bool) {
+		sent := w.read(w.entries[0].queue.slot, frame, func(reply []byte, _ bool) {
 			if w.s.blocked != w {
 				return
 			}
@@ -297,7 +300,7 @@ func (w *blocked) attempt() {
 		}
 	}
 	for i, e := range w.entries {
-		if w.send(e.queue.slot, resp.AppendCommandStrings(nil, "EXISTS", e.queue.key.name), ownReply, func(reply []byte, _ bool) {
+		if w.read(e.queue.slot, resp.AppendCommandStrings(nil, "EXISTS", e.queue.key.name), func(reply []byte, _ bool) {
 			exists[i] = string(reply) != ":0\r\n"
 			replied()
 		}) {
@@ -335,11 +338,9 @@ func (w *blocked) take(e *waitEntry, next func()) {
 		e.begin()
 	}
 	typed := e.queue.typed
-	done := func(reply []byte, lost bool) {
-		if w.s.blocked != w { // the client has disconnected, and the element is lost with it
-			return
-		}
-		replied := !lost && (!isTransient(reply) || !w.waiting && isPersistent(reply))
+	w.taking, w.slot = true, e.queue.slot
+	w.sendTake(e, func(reply []byte) {
+		replied := reply != nil && (!isTransient(reply) || !w.waiting && isPersistent(reply) && !w.spansGroups())
 		if replied {
 			if final := w.result(e, reply, typed); final != nil {
 				w.finish(final)
@@ -351,11 +352,7 @@ func (w *blocked) take(e *waitEntry, next func()) {
 			e.offered, e.queue.retry = false, e.queue.retry || !replied
 		}
 		next()
-	}
-	w.taking, w.slot = true, e.queue.slot
-	if !w.send(e.queue.slot, e.take, w.s.l.ifUnconfirmed(w.cmd, errorUnlessEmpty), done) {
-		done(nil, true)
-	}
+	})
 }
 
 // result converts the server's reply to the client's, or returns nil if the client remains blocked. typed is set if the key was
@@ -367,7 +364,7 @@ func (w *blocked) result(e *waitEntry, reply []byte, typed bool) []byte {
 		return nil
 	case !resp.IsError(reply) && w.withKey:
 		return withKey(e.queue.key.name, reply)
-	case !resp.IsError(reply), !w.validated, bytes.HasPrefix(reply, []byte(unconfirmedPrefix)): // a NOREPLICAS error means that an element was popped
+	case !resp.IsError(reply), !w.validated, isUnconfirmed(reply): // a NOREPLICAS error means that an element was popped
 		return reply
 	case w.class.grouped && (wrongType || bytes.HasPrefix(reply, []byte("-NOGROUP"))):
 		return []byte(noGroupText)
@@ -430,38 +427,6 @@ func withKey(key string, reply []byte) []byte {
 	}
 	out := resp.AppendArray(make([]byte, 0, len(reply)+len(key)+32), n+1)
 	return append(resp.AppendBulkString(out, key), reply[header:]...)
-}
-
-// send sends an internal request in the client's protocol, or returns false. lost means that the server did not reply.
-func (w *blocked) send(slot int, frame []byte, unconfirmed unconfirmedReply, done func(reply []byte, lost bool)) bool {
-	l := w.s.l
-	if w.joint != nil {
-		slot = w.jointSlot
-	}
-	r := l.table.Slots[slot]
-	if r == nil || !l.leased() && l.needsLease(w.cmd) {
-		return false
-	}
-	b, err := w.s.connection(l.servers[r.Master], w.cmd)
-	if err != nil {
-		return false
-	}
-	t := l.newRequest(nil, uint8(w.cmd.Family))
-	t.unconfirmed, t.needsLease = unconfirmed, l.needsLease(w.cmd)
-	t.then = func(l *loop, t *request, reply []byte) {
-		lost := t.lost && !t.large       // a retry would be rejected too
-		if t.needsLease && !l.leased() { // the slot may have been reassigned
-			if w.s.blocked == w {
-				w.s.abort()
-			}
-		} else {
-			done(reply, lost)
-		}
-		l.freeRequest(t)
-	}
-	l.enter(t, slot)
-	b.send(t, frame)
-	return true
 }
 
 // recheckBlocked unblocks the session with an error if its user may no longer run the command.

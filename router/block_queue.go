@@ -273,10 +273,13 @@ func (bl *blocker) tick() {
 	if len(bl.queues) == 0 {
 		return
 	}
-	if l.hadLease && !l.leased() { // this node's table may be stale
+	lapsed := l.hadLease && !l.leased() // this node's table may be stale
+	if lapsed || slices.ContainsFunc(l.servers, func(s *server) bool { return s.hung }) {
 		for _, s := range l.sessions {
-			if s.blocked != nil && l.needsLease(s.blocked.cmd) {
+			if w := s.blocked; w != nil && lapsed && l.needsLease(w.cmd) {
 				s.abort()
+			} else if w != nil {
+				w.leaveHung()
 			}
 		}
 	}

@@ -41,6 +41,11 @@ func (r *Router) maxClients() int {
 	return min(r.table.Load().Limits.MaxClients, r.files)
 }
 
+// maxConnections adds to maxClients the connections that wait for their user's limit.
+func (r *Router) maxConnections() int {
+	return min(r.maxClients()+int(r.reserve.waiting.Load()), r.files)
+}
+
 // checkFiles warns if maxclients exceeds the available file descriptors.
 func (r *Router) checkFiles(s *topology.State) {
 	want := s.Settings.Int("maxclients")
@@ -53,7 +58,7 @@ func (r *Router) checkFiles(s *topology.State) {
 
 // hasCapacity reports whether the n-th client may connect. reserved is set if it is admitted only as an operator beyond maxclients.
 func (r *Router) hasCapacity(n int, conn net.Conn) (ok, reserved bool) {
-	most := r.maxClients()
+	most := r.maxConnections()
 	if n <= most {
 		return true, false
 	}
@@ -85,7 +90,7 @@ func (s *session) limit() {
 
 // leaveReserve lifts the restrictions of a session admitted beyond maxclients, if the node is within that limit again.
 func (s *session) leaveReserve() bool {
-	if int(s.l.r.clients.Load()) > s.l.r.maxClients() {
+	if int(s.l.r.clients.Load()) > s.l.r.maxConnections() {
 		return false
 	}
 	s.reserved = false
@@ -112,6 +117,8 @@ type reserve struct {
 	reached, exhausted atomic.Int64
 	// displaced counts the connections that their loops have yet to close.
 	displaced atomic.Int32
+	// waiting counts the connections beyond user-max-connections.
+	waiting atomic.Int32
 
 	mu     sync.Mutex // guards newest
 	newest []*session
@@ -139,7 +146,7 @@ func (v *reserve) add(s *session) {
 // refuse closes a session that was admitted beyond the limit.
 func (s *session) refuse(cmd *command.Command) {
 	s.l.r.rejected.Add(1)
-	s.respond(cmd, []byte(maxClientsText))
+	s.unavailable(cmd, []byte(maxClientsText))
 	s.close()
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 
 	"codis/migrate/fence"
@@ -298,7 +297,10 @@ func (s *session) pick(r *routing.Route, cmd *command.Command) int {
 		return r.Master
 	}
 	s.l.nextReplica++
-	return members[s.l.nextReplica%uint64(len(members))]
+	if picked := members[s.l.nextReplica%uint64(len(members))]; !s.l.servers[picked].isDown() {
+		return picked
+	}
+	return r.Master
 }
 
 // noSlot is for commands that have no key.
@@ -315,23 +317,6 @@ func (s *session) forwardAny(cmd *command.Command, args [][]byte, frame []byte) 
 		return true
 	}
 	return taken
-}
-
-// anyMaster returns any available master. If there is none, taken is true if the client got an error, and false if the request is
-// waiting.
-func (s *session) anyMaster(cmd *command.Command) (srv *server, taken bool) {
-	l := s.l
-	if len(l.table.Owners) == 0 {
-		s.fail(cmd, l.noOwner(0))
-		return nil, true
-	}
-	for _, index := range l.table.Owners {
-		if srv := l.servers[index]; !slices.Contains(l.table.Promoting, srv.Group) {
-			return srv, false
-		}
-	}
-	_, taken = s.awaitPromotion(cmd)
-	return nil, taken
 }
 
 // noOwner returns the error for a slot without a group.

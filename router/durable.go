@@ -1,6 +1,7 @@
 package router
 
 import (
+	"bytes"
 	"fmt"
 	"strconv"
 
@@ -39,6 +40,8 @@ func isWrite(cmd *command.Command) bool {
 // unconfirmedPrefix starts the error for a write that too few replicas have acknowledged.
 const unconfirmedPrefix = "-NOREPLICAS the write was applied"
 
+func isUnconfirmed(reply []byte) bool { return bytes.HasPrefix(reply, []byte(unconfirmedPrefix)) }
+
 // unconfirmedReply selects the reply to a write that too few replicas have acknowledged (COMMANDS C3).
 type unconfirmedReply uint8
 
@@ -69,18 +72,6 @@ func (tx *transaction) ifUnconfirmed(l *loop, commands []int) unconfirmedReply {
 		}
 	}
 	return reply
-}
-
-// readyDurable is like ready for the durable-write connection.
-func (s *server) readyDurable(at poolKey) (*backend, error) {
-	b, err := s.connect(&s.durables, at)
-	if err == nil && b.durable == nil {
-		b.durable = new(durable)
-	}
-	if err == nil && b.busy() {
-		err = errBackendBusy
-	}
-	return b, err
 }
 
 // seal reports whether the current batch may be sent now, and appends a WAIT if it contains writes.
@@ -161,6 +152,7 @@ func (b *backend) releaseHeld(text []byte) {
 		if u := q.whole().unconfirmed; text == nil || resp.IsError(reply) || u == ownReply || u == errorUnlessEmpty && isEmpty(reply) {
 			b.l.complete(q, reply)
 		} else {
+			q.lost = b.takes && b.state == backendClosed
 			b.l.complete(q, text)
 		}
 		b.l.pool.Put(reply)

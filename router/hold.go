@@ -60,10 +60,10 @@ func (p *pauses) waitOrFail(s *session, cmd *command.Command, since int64, what 
 	switch {
 	case l.now >= deadline:
 		l.stats.HoldRefused[stats.RefusedLate]++
-		s.fail(cmd, fmt.Errorf("TRYAGAIN %s for longer than hold-deadline, see CODIS.JOBS and CODIS.GROUPS", what))
+		s.unavailable(cmd, resp.AppendError(nil, fmt.Sprintf("TRYAGAIN %s for longer than hold-deadline, see CODIS.JOBS and CODIS.GROUPS", what)))
 	case len(p.waiting) >= limits.HoldRequests || p.heldBytes >= limits.HoldBytes:
 		l.stats.HoldRefused[stats.RefusedFull]++
-		s.fail(cmd, fmt.Errorf("TRYAGAIN %s, and the wait queue is full (hold-max-requests, hold-max-bytes)", what))
+		s.unavailable(cmd, resp.AppendError(nil, fmt.Sprintf("TRYAGAIN %s, and the wait queue is full (hold-max-requests, hold-max-bytes)", what)))
 	default:
 		p.enqueue(s, deadline)
 		return false
@@ -157,41 +157,6 @@ func (r *Router) AckedEpoch() uint64 {
 	return r.acked
 }
 
-// A broken connection to a master usually means that the master has restarted or will fail over within seconds. New requests wait
-// as they do for a paused slot, which hides the outage from the application. In-flight requests fail, since their outcome is
-// unknown.
-
-// markLost records that a working connection to the master has broken.
-func (s *server) markLost() {
-	if s.role == routing.RoleMaster && !s.retired && s.lostSince == 0 {
-		s.lostSince = s.l.now
-	}
-}
-
-// probeLost pings a lost master on each tick, until hold-deadline.
-func (s *server) probeLost() {
-	if s.lostSince == 0 {
-		return
-	}
-	if s.role != routing.RoleMaster || s.l.now-s.lostSince >= int64(s.l.table.Limits.HoldDeadline) {
-		s.lostSince = 0
-		return
-	}
-	if s.probing {
-		return
-	}
-	if b, err := s.ready(0); err == nil {
-		s.probing = true
-		b.request([]byte(pingFrame), func(reply []byte) {
-			s.probing = false
-			if s.lostSince != 0 && !resp.IsError(reply) { // an error means that the server is still loading its data
-				s.lostSince = 0
-				s.l.pauses.resumeAll()
-			}
-		})
-	}
-}
-
 // wait pauses a request that has been blocked since the given time. It returns false if hold-deadline has expired or the wait queue
 // is full.
 func (p *pauses) wait(s *session, since int64) bool {
@@ -202,17 +167,6 @@ func (p *pauses) wait(s *session, since int64) bool {
 	}
 	p.enqueue(s, deadline)
 	return true
-}
-
-// lostReply returns the reply for a request whose server failed. For PUBLISH that is 0 (COMMANDS P8).
-func (s *session) lostReply(q *request, reply []byte) []byte {
-	switch {
-	case s.l.table.Limits.CloseOnLoss:
-		s.abort()
-	case q.family == uint8(command.FamilyPubSub):
-		return []byte(":0\r\n")
-	}
-	return reply
 }
 
 // adoptPromotions records when each promotion was first seen.

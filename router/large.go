@@ -27,6 +27,9 @@ func (s *session) isLarge() bool {
 
 // readyLarge returns the connection that has a client's large requests in flight, or else an idle or new one.
 func (s *server) readyLarge(client int64, at poolKey, isDurable bool) (*backend, error) {
+	if s.hung {
+		return nil, errBackendHung
+	}
 	var found *backend
 	for _, b := range s.larges {
 		if b.key != at || (b.durable != nil) != isDurable {

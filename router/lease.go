@@ -1,6 +1,8 @@
 package router
 
 import (
+	"cmp"
+
 	"codis/router/command"
 	"codis/router/internal/routing"
 	"codis/router/internal/users"
@@ -38,12 +40,33 @@ func (s *session) withoutLease(cmd *command.Command) (taken bool) {
 	if starting := !l.hadLease && l.table.Epoch > 0; starting && s.l.pauses.wait(s, s.waitingSince()) {
 		return false
 	}
-	if cmd.Policy == command.PolicyLocal {
-		s.respond(cmd, []byte(unconfirmedText))
+	if s.strandedAt = cmp.Or(s.strandedAt, l.now); cmd.Policy == command.PolicyLocal {
+		s.unavailable(cmd, []byte(unconfirmedText))
 	} else {
-		s.respond(cmd, []byte(noLeaseText))
+		s.unavailable(cmd, []byte(noLeaseText))
+	}
+	if cmd.Local == command.LocalAuth || cmd.Local == command.LocalHello { // libraries log in only when they connect
+		s.close()
 	}
 	return true
+}
+
+// closeStranded disconnects the clients of a node that has not served for one lease period, so that they find another node. Operators'
+// connections stay, and so do new ones until they ask for data.
+func (l *loop) closeStranded() {
+	if l.usersConfirmed() {
+		l.strandedSince = 0
+		return
+	}
+	l.strandedSince = cmp.Or(l.strandedSince, l.now)
+	for _, s := range l.sessions {
+		if s.subs.active() || l.hadLease && s.created < l.strandedSince && !s.operator.Load() {
+			s.strandedAt = cmp.Or(s.strandedAt, l.now)
+		}
+		if s.strandedAt != 0 && l.now-max(s.strandedAt, l.strandedSince) >= int64(l.table.Limits.Lease) {
+			s.close()
+		}
+	}
 }
 
 // An ACL change completes with a barrier, so a node that holds a lease has seen every acknowledged change. Without a lease, the

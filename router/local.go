@@ -55,7 +55,7 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 	case command.LocalSubscribe:
 		return s.l.pubsub.subscribe(s, cmd, args)
 	case command.LocalUnsubscribe:
-		if !s.enterExclusive() || !s.l.pubsub.flushMessages(s) {
+		if !s.enterPath(subscriberPath) || !s.l.pubsub.flushMessages(s, cmd, args) {
 			return false
 		}
 		s.l.pubsub.unsubscribe(s, cmd, args)
@@ -137,7 +137,7 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 		}
 		s.respond(cmd, b)
 	case command.LocalSlotsInfo, command.LocalSlotsScan:
-		if free, replied := s.awaitPromotion(cmd); !free {
+		if free, replied := s.awaitPromotion(cmd, allGroups); !free {
 			return replied
 		}
 		s.readKeyspace(cmd, args)

@@ -43,6 +43,8 @@ type loop struct {
 
 	// hadLease is set when this process has had a lease.
 	hadLease bool
+	// strandedSince is when the node stopped serving for lack of a lease, or 0.
+	strandedSince int64
 	// lapses counts the rounds that began with an expired lease. An unchanged value means that the lease was held throughout.
 	lapses uint64
 	// inflight counts the requests in flight, by slot.
@@ -292,7 +294,7 @@ func (l *loop) tick(posted time.Time) {
 	timeout := l.table.Limits.BackendTimeout
 	for _, s := range l.servers {
 		s.check(timeout)
-		s.probeLost()
+		s.probe()
 	}
 	kept := l.retired[:0]
 	for _, s := range l.retired {
@@ -304,6 +306,7 @@ func (l *loop) tick(posted time.Time) {
 	clear(l.retired[len(kept):])
 	l.retired = kept
 	l.pauses.tick()
+	l.closeStranded()
 	l.closer.tick()
 	l.blocker.tick()
 	l.pingTracked()

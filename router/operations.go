@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"codis/router/command"
 	"codis/router/internal/routing"
@@ -52,13 +53,14 @@ func (s *session) awaitSlot(cmd *command.Command, slot int) (free, replied bool)
 	return false, s.l.pauses.waitOrFail(s, cmd, h.seen, fmt.Sprintf("slot %d has been paused", slot))
 }
 
-// awaitPromotion is like awaitSlot for a command that affects whole groups. It waits during any failover or switchover.
-func (s *session) awaitPromotion(cmd *command.Command) (free, replied bool) {
-	promoting := s.l.table.Promoting
-	if len(promoting) == 0 {
-		return true, false
+// awaitPromotion is like awaitSlot for a command that affects whole groups. It waits during their failovers and switchovers.
+func (s *session) awaitPromotion(cmd *command.Command, groups groupSet) (free, replied bool) {
+	for _, group := range s.l.table.Promoting {
+		if groups&setOf(group) != 0 {
+			return false, s.l.pauses.waitOrFail(s, cmd, s.l.pauses.promotingSince[group], fmt.Sprintf("group %d has been in a failover or switchover", group))
+		}
 	}
-	return false, s.l.pauses.waitOrFail(s, cmd, s.l.pauses.promotingSince[promoting[0]], fmt.Sprintf("group %d has been in a failover or switchover", promoting[0]))
+	return true, false
 }
 
 // awaitsMaster pauses the request and returns true while a lost master may return or be replaced.
@@ -95,27 +97,41 @@ func (s *session) hasDone(step string) bool { return slices.Contains(s.stepsDone
 
 // connection returns the connection to srv that the session's current connPath selects.
 func (s *session) connection(srv *server, cmd *command.Command) (*backend, error) {
-	durable := false
-	if isWrite(cmd) {
-		s.writes.groups |= setOf(srv.Group)
-		durable = s.l.table.Limits.DurableReplicas > 0
-	}
-	var b *backend
-	var err error
+	return s.connectionFor(srv, cmd, false)
+}
+
+// connectionFor is like connection. isTake is set for the pop of a blocked client.
+func (s *session) connectionFor(srv *server, cmd *command.Command, isTake bool) (b *backend, err error) {
+	writes := isWrite(cmd)
+	durable := writes && s.l.table.Limits.DurableReplicas > 0
 	waits := (durable || s.path.durable) && srv.role != routing.RoleReplica
 	switch {
 	case s.path.large:
 		b, err = srv.readyLarge(s.id, s.path.key, waits)
+	case isTake && waits:
+		b, err = srv.readyIn(&srv.durableTakes, s.path.key)
+	case isTake:
+		b, err = srv.readyIn(&srv.takes, s.path.key)
 	case waits:
-		b, err = srv.readyDurable(s.path.key)
+		b, err = srv.readyIn(&srv.durables, s.path.key)
 	default:
-		return srv.ready(s.path.key)
+		b, err = srv.ready(s.path.key)
 	}
-	if err == nil && durable && waits {
-		b.durable.writes = true
+	if err == nil && writes {
+		if s.writes.groups |= setOf(srv.Group); durable && waits {
+			b.durable.writes = true
+		}
 	}
 	return b, err
 }
+
+// lags reports whether the connection's oldest request has waited for at least d.
+func (b *backend) lags(d time.Duration) bool {
+	return b.fifo.len() > 0 && b.l.now-b.fifo.peek().start >= int64(d)
+}
+
+// isSubscribing reports whether messages must queue behind the reply to a subscription command.
+func (s *session) isSubscribing() bool { return s.pending > 0 && s.path == subscriberPath }
 
 // newRequest queues a request whose reply will come from a server.
 func (s *session) newRequest(cmd *command.Command) *request {
@@ -312,7 +328,7 @@ func (s *session) failAt(cmd *command.Command, srv *server, err error) {
 		s.close()
 		return
 	}
-	s.respond(cmd, srv.appendError(nil, err))
+	s.unavailable(cmd, srv.appendError(nil, err))
 }
 
 // nullArray returns the nil reply of EXEC and blocking commands.

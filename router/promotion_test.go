@@ -149,12 +149,15 @@ func TestF3FailoverAbandonsTheOldMaster(t *testing.T) {
 	late.wantPart("outcome unknown", "INCR", keys[0])
 	resptest.WaitFor(t, "the unsettled connection counts", func() bool { return inflightOf(n.r) == 1 })
 	n.set("backend-timeout", "1h")
-	for _, c := range []*wire{late, w} {
+	late.wantPart(errBackendHung.Error(), "INCR", keys[0])
+	dialing := dialWire(t, n.r) // on the same loop as w
+	dialing.wantReply(okText, "SELECT", "1")
+	for _, c := range []*wire{dialing, w} {
 		c.send("INCR " + keys[0] + "\r\nMGET " + keys[0] + " " + keys[1] + "\r\n")
 	}
 	waitInflight(t, n.r, 1+3+3)
 	n.begin(topology.PromotionFailover)
-	for c, want := range map[*wire]error{late: errBackendAbandoned, w: errBackendReplaced} {
+	for c, want := range map[*wire]error{dialing: errBackendAbandoned, w: errBackendReplaced} {
 		for range 2 {
 			c.wantNextPart(want.Error())
 		}

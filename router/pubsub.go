@@ -2,6 +2,7 @@ package router
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,6 +39,8 @@ type subscriptions struct {
 	set    map[subscription]struct{}
 	counts [numSubscriptionKinds]int
 	bytes  int // estimated memory
+	// confirmed is set once the client relies on getting every message.
+	confirmed bool
 }
 
 func (s *subscriptions) active() bool { return len(s.set) > 0 }
@@ -84,64 +87,6 @@ func kindOf(name string) subscriptionKind {
 	return toChannel
 }
 
-// pendingSubscribe is a SUBSCRIBE that some masters have not confirmed yet. Clients rely on receiving every message
-// after the confirmation (COMMANDS P2).
-type pendingSubscribe struct {
-	s       *session
-	q       *request
-	subs    []subscription
-	missing int
-	failed  []byte
-}
-
-// subscribe handles SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE.
-func (ps *pubsub) subscribe(s *session, cmd *command.Command, args [][]byte) (taken bool) {
-	l := ps.l
-	switch {
-	case !l.table.RESP3:
-		s.respond(cmd, []byte("-ERR subscriptions require servers of version 6.0 or newer, see CODIS.GROUPS\r\n"))
-		return true
-	case !s.enterExclusive():
-		return false
-	case ps.overSubscribed(s, cmd, args):
-		return true
-	case slices.ContainsFunc(args[1:], fence.IsReserved):
-		s.fail(cmd, errReserved)
-		return true
-	case slices.ContainsFunc(args[1:], func(name []byte) bool { return len(name) > maxChannelName }):
-		s.fail(cmd, fmt.Errorf("ERR a channel name or pattern may have at most %d bytes", maxChannelName))
-		return true
-	case len(l.table.Masters) == 0:
-		s.fail(cmd, l.noOwner(0))
-		return true
-	}
-	if free, replied := s.awaitPromotion(cmd); !free {
-		return replied
-	}
-	if slices.ContainsFunc(l.table.Masters, func(index int) bool { return s.awaitsMaster(l.servers[index]) }) {
-		return false
-	}
-	p := &pendingSubscribe{s: s, subs: make([]subscription, 0, len(args)-1), missing: len(l.table.Masters)}
-	for _, name := range args[1:] {
-		p.subs = append(p.subs, subscription{kindOf(cmd.Name), string(name)})
-	}
-	for _, sub := range p.subs { // register first, so that a listener opened meanwhile subscribes too
-		ps.register(sub)
-	}
-	p.q = s.suspend(cmd, requestBackground)
-	frame := appendBatches(nil, "subscribe", p.subs)
-	for _, index := range l.table.Masters {
-		srv := l.servers[index]
-		b, err := ps.listener(srv)
-		if err != nil {
-			p.onReply(srv.appendError(nil, err))
-			continue
-		}
-		b.sendConfirmed(frame, p.onReply)
-	}
-	return true
-}
-
 // A server closes the shared listener if a request or its confirmations exceed its limits, which are at least 1 MB.
 const (
 	maxChannelName = 512 << 10
@@ -178,45 +123,18 @@ func (ps *pubsub) overSubscribed(s *session, cmd *command.Command, args [][]byte
 	return true
 }
 
-// onReply handles one master's confirmation.
-func (p *pendingSubscribe) onReply(reply []byte) {
-	if resp.IsError(reply) && p.failed == nil {
-		p.failed = bytes.Clone(reply)
-	}
-	if p.missing--; p.missing > 0 {
-		return
-	}
-	s := p.q.sess
-	l := p.s.l
-	var out []byte
-	for _, sub := range p.subs {
-		if s != nil && p.failed == nil {
-			l.pubsub.join(s, sub)
-			out = s.subs.appendEvent(out, s.protocol, sub.kind.prefix()+"subscribe", sub)
-		}
-		l.pubsub.unregister(sub)
-	}
-	l.pubsub.flushUnused()
-	if p.failed != nil {
-		out = p.failed
-	} else {
-		p.q.muted = false // CLIENT REPLY OFF does not suppress push messages
-	}
-	if s != nil {
-		s.limit()
-	}
-	l.wake(p.q, out)
-}
-
-// channel holds a loop's subscribers of one subscription. pending counts those that await confirmation.
+// channel holds a loop's subscribers of one subscription.
 type channel struct {
 	sessions []*session
-	pending  int
 	// shared2 and shared3 hold the latest messages for slow RESP2 and RESP3 subscribers.
 	shared2, shared3 *poll.Shared
 }
 
-func (ps *pubsub) register(sub subscription) *channel {
+// join returns false if the session has the subscription already.
+func (ps *pubsub) join(s *session, sub subscription) bool {
+	if !s.subs.add(sub) {
+		return false
+	}
 	c := ps.channels[sub]
 	if c == nil {
 		if ps.channels == nil {
@@ -225,20 +143,8 @@ func (ps *pubsub) register(sub subscription) *channel {
 		c = new(channel)
 		ps.channels[sub] = c
 	}
-	c.pending++
-	return c
-}
-
-func (ps *pubsub) unregister(sub subscription) {
-	ps.channels[sub].pending--
-	ps.dropUnused(sub)
-}
-
-func (ps *pubsub) join(s *session, sub subscription) {
-	if s.subs.add(sub) {
-		c := ps.channels[sub]
-		c.sessions = append(c.sessions, s)
-	}
+	c.sessions = append(c.sessions, s)
+	return true
 }
 
 // add returns false if the session has the subscription already.
@@ -257,7 +163,7 @@ func (s *subscriptions) add(sub subscription) bool {
 
 // dropUnused removes a subscription without clients, so that PUBLISH returns 0 (COMMANDS P6).
 func (ps *pubsub) dropUnused(sub subscription) {
-	if c := ps.channels[sub]; c.pending > 0 || len(c.sessions) > 0 {
+	if len(ps.channels[sub].sessions) > 0 {
 		return
 	}
 	delete(ps.channels, sub)
@@ -290,7 +196,7 @@ func (ps *pubsub) leave(s *session, sub subscription) {
 	s.subs.counts[sub.kind]--
 	s.subs.bytes -= subscriptionCost + len(sub.name)
 	if !s.subs.active() {
-		s.subs.set = nil
+		s.subs.set, s.subs.confirmed = nil, false
 	}
 	if s.discovery.port == sentinelPort {
 		return // see subscribeLocally
@@ -339,35 +245,6 @@ func (ps *pubsub) unsubscribe(s *session, cmd *command.Command, args [][]byte) {
 	s.inTurn(out) // CLIENT REPLY OFF does not suppress push messages
 }
 
-// flushLimit bounds how long a hung master delays an UNSUBSCRIBE.
-const flushLimit = 250 * time.Millisecond
-
-// flushMessages reports whether everything that was published before the session's next request has been delivered. If
-// not, the session pauses for one round trip on each listener.
-func (ps *pubsub) flushMessages(s *session) bool {
-	l := ps.l
-	const step = "flush messages"
-	if !s.subs.active() || s.hasDone(step) {
-		return true
-	}
-	missing := 1
-	resume := s.awaitStep(step)
-	timer := time.AfterFunc(flushLimit, func() { l.post(resume) })
-	replied := func([]byte) {
-		if missing--; missing == 0 && timer.Stop() {
-			l.post(resume)
-		}
-	}
-	for _, index := range l.table.Masters {
-		if b := l.servers[index].currentListener(); b != nil {
-			missing++
-			b.sendConfirmed(nil, replied)
-		}
-	}
-	replied(nil)
-	return false
-}
-
 // appendEvent appends a subscribe or unsubscribe confirmation with the remaining count. Shard channels are counted separately. An
 // empty name is encoded as null.
 func (s *subscriptions) appendEvent(dst []byte, protocol resp.Protocol, event string, sub subscription) []byte {
@@ -397,11 +274,14 @@ func (ps *pubsub) publish(s *session, cmd *command.Command, args [][]byte, frame
 	}
 	slot := topology.SlotOf(args[1])
 	srv, taken := s.masterOf(cmd, slot)
-	if srv != nil {
-		s.forward(cmd, srv, slot, frame)
-		return true
+	if srv == nil {
+		return taken
 	}
-	return taken
+	if srv.isDown() { // subscribers listen on every master
+		srv = cmp.Or(ps.l.healthyMaster(), srv)
+	}
+	s.forward(cmd, srv, slot, frame)
+	return true
 }
 
 // subscribeLocally subscribes a Sentinel client to this node's announcements. No server is involved.
@@ -434,12 +314,19 @@ const (
 func (ps *pubsub) introspect(s *session, cmd *command.Command, args [][]byte) {
 	args = cloneArgs(args)
 	r := ps.l.r
+	var masters []routing.Target
+	if srv := ps.l.healthyMaster(); srv != nil {
+		masters = append(masters, srv.Target)
+	}
+	for _, index := range ps.l.table.Masters {
+		masters = append(masters, ps.l.table.Targets[index])
+	}
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		r.pubsubQueries <- struct{}{}
 		defer func() { <-r.pubsubQueries }()
 		ctx, cancel := context.WithTimeout(ctx, pubsubTimeout)
 		defer cancel()
-		clients, err := r.countSubscribers(ctx)
+		clients, err := r.countSubscribers(ctx, masters)
 		if err != nil {
 			return resp.AppendError(nil, "ERR PUBSUB: "+err.Error())
 		}
@@ -447,18 +334,16 @@ func (ps *pubsub) introspect(s *session, cmd *command.Command, args [][]byte) {
 	})
 }
 
-// countSubscribers queries all loops of all nodes.
-func (r *Router) countSubscribers(ctx context.Context) (map[subscription]int64, error) {
+// countSubscribers queries all loops of all nodes, through the first reachable master.
+func (r *Router) countSubscribers(ctx context.Context, masters []routing.Target) (map[subscription]int64, error) {
 	clients := make(map[subscription]int64)
-	t := r.table.Load()
-	if len(t.Masters) == 0 {
+	if len(masters) == 0 {
 		return clients, nil
 	}
 	var at routing.Target
 	var subscriber *resp.Client
 	var err error
-	for _, index := range t.Masters { // use the first reachable master
-		at = t.Targets[index]
+	for _, at = range masters {
 		if subscriber, err = r.dialTool(ctx, at, 0); err == nil {
 			break
 		}

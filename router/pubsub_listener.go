@@ -71,6 +71,10 @@ func (ps *pubsub) fanOut(c *channel, message []byte, resp3 bool) {
 		if (s.protocol == resp.RESP3) != resp3 {
 			continue
 		}
+		if s.isSubscribing() {
+			s.inTurn(message)
+			continue
+		}
 		if len(c.sessions) == 1 {
 			s.write(message)
 			continue
@@ -88,21 +92,44 @@ func (ps *pubsub) fanOut(c *channel, message []byte, resp3 bool) {
 	}
 }
 
-// listener returns a server's listener. If it must reconnect, subscribers may have missed messages. They are closed,
-// which makes client libraries resubscribe (COMMANDS P3). That waits for the new listener, since SUBSCRIBE fails without it.
-func (ps *pubsub) listener(s *server) (*backend, error) {
+// listener returns a server's listener. If it must connect, subscribers may have missed messages. They are closed, which makes client
+// libraries resubscribe (COMMANDS P3). That waits for the new listener, so that they get the other groups' messages until then.
+func (ps *pubsub) listener(s *server) (b *backend, err error) {
 	if b := s.currentListener(); b != nil {
 		return b, nil
 	}
-	missed := false
-	for _, c := range ps.channels {
-		missed = missed || len(c.sessions) > 0
-	}
 	return ps.listen(s, func(reply []byte) {
-		if missed && !resp.IsError(reply) && ownsSlots(ps.l.table, s.Group) {
+		if resp.IsError(reply) { // for example, it is still loading its data
+			ps.l.post(func() { b.abort(errBackendClosed) })
+		} else if ps.relaysFrom(s) {
 			ps.closeSubscribers()
 		}
 	})
+}
+
+// relaysFrom reports whether subscribers depend on a server's messages.
+func (ps *pubsub) relaysFrom(s *server) bool {
+	h := ps.handovers[s.Group]
+	return ownsSlots(ps.l.table, s.Group) && (h == nil || s != h.from || !h.done())
+}
+
+// listeners returns the listeners that a new subscription needs, and opens those that are missing.
+func (ps *pubsub) listeners() (all []*backend) {
+	l := ps.l
+	for group, next := range l.table.Switchovers {
+		if ps.handovers[group] == nil { // there was no subscriber, so the candidate's messages can be used from the start
+			h := ps.addHandover(group, next)
+			h.seen.from, h.seen.to = true, true
+		}
+	}
+	for _, srv := range l.servers {
+		if srv.role == routing.RoleMaster || ps.isCandidate(srv) {
+			if b, err := ps.listener(srv); err == nil {
+				all = append(all, b)
+			}
+		}
+	}
+	return all
 }
 
 // listen opens a listener, and calls done when it has all subscriptions.
@@ -177,7 +204,7 @@ func (ps *pubsub) checkListeners() {
 // scripts and transactions publish on the group of their keys, whatever the channel.
 func (ps *pubsub) closeSubscribers() {
 	for _, s := range ps.l.sessions {
-		if s.subs.active() && s.discovery.port != sentinelPort {
+		if s.subs.confirmed {
 			s.abort()
 		}
 	}
@@ -247,7 +274,7 @@ func (ps *pubsub) adopt(t *routing.Table) {
 	}
 }
 
-func (ps *pubsub) startHandover(group int, next routing.Switchover) {
+func (ps *pubsub) addHandover(group int, next routing.Switchover) *handover {
 	l := ps.l
 	h := &handover{epoch: next.Epoch, from: l.servers[next.From], to: l.servers[next.To], until: l.now + int64(handoverTimeout)}
 	h.marker = l.r.marker(l.index, next.Epoch)
@@ -255,13 +282,18 @@ func (ps *pubsub) startHandover(group int, next routing.Switchover) {
 		ps.handovers = make(map[int]*handover)
 	}
 	ps.handovers[group] = h
+	return h
+}
+
+func (ps *pubsub) startHandover(group int, next routing.Switchover) {
+	h := ps.addHandover(group, next)
 	_, err := ps.listen(h.to, func(reply []byte) {
 		if master, err := h.from.ready(0); err == nil && !resp.IsError(reply) {
 			master.sendInternal(string(resp.AppendCommandStrings(nil, "PUBLISH", ownerChannel, h.marker)))
 		}
 	})
 	if err != nil {
-		h.until = l.now
+		h.until = ps.l.now
 	}
 }
 

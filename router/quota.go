@@ -16,8 +16,8 @@ import (
 const (
 	// quotaInterval is the mean interval at which a loop serves the sessions that wait for their user's limit.
 	quotaInterval = 4 * time.Millisecond
-	// seatWait is how long a connection beyond user-max-connections may wait for another one to close. It can't wait indefinitely,
-	// because it counts toward maxclients.
+	// seatWait is how long a connection beyond user-max-connections may wait for another one to close. Meanwhile it does not
+	// count toward maxclients.
 	seatWait = 10 * time.Second
 )
 
@@ -32,6 +32,8 @@ type quota struct {
 	// seated is set once the connection has been admitted under user-max-connections. The field since is when it first tried.
 	seated bool
 	since  int64
+	// waiting is set while the connection is counted in reserve.waiting.
+	waiting bool
 	// checked is set if each request must pass admitRequest.
 	checked bool
 	// pausedAt is the time up to which the current wait has been added to ThrottledNanos.
@@ -53,6 +55,21 @@ func (s *session) updateQuota() {
 	}
 	q.rate, q.seated = limits.UserRequests[name], q.seated || q.user.Connect(limits.UserConnections[name])
 	q.checked = q.rate > 0 || !q.seated
+	s.setWaiting(!q.seated)
+}
+
+// setWaiting records whether the connection waits because of user-max-connections. Afterwards, maxclients applies to it again.
+func (s *session) setWaiting(waiting bool) {
+	switch r := s.l.r; {
+	case waiting == s.quota.waiting:
+	case waiting:
+		r.reserve.waiting.Add(1)
+	default:
+		if r.reserve.waiting.Add(-1); int(r.clients.Load()) > r.maxConnections() {
+			s.reserved, s.limited = true, true
+		}
+	}
+	s.quota.waiting = waiting
 }
 
 // leaveQuota ends the session's use of its user's limits.
@@ -61,6 +78,7 @@ func (s *session) leaveQuota() {
 		s.quota.user.Disconnect()
 	}
 	s.quota.seated = false
+	s.setWaiting(false)
 }
 
 // admitRequest reports whether the user's limits let a request start now. If not, it pauses the session.
@@ -85,7 +103,7 @@ func (s *session) admitRequest(args [][]byte) bool {
 	}
 	line := q.user
 	if !q.seated {
-		line = nil
+		line, s.lastCommand = nil, cmd
 	}
 	l.throttled[line], q.pausedAt = append(l.throttled[line], s), l.now
 	s.pause |= pauseQuota
@@ -138,12 +156,12 @@ func (l *loop) serveQuotas() {
 	}
 }
 
-// awaitSeat tries again to count a connection toward user-max-connections, and closes it after seatWait.
+// awaitSeat tries again to count a connection toward user-max-connections, and closes it after seatWait, or if file descriptors are scarce.
 func (s *session) awaitSeat() {
-	if s.updateQuota(); s.quota.user == nil || s.quota.seated || s.l.now-s.quota.since < int64(seatWait) {
+	if s.updateQuota(); s.quota.user == nil || s.quota.seated || s.l.now-s.quota.since < int64(seatWait) && int(s.l.r.clients.Load()) < s.l.r.files*3/4 {
 		return
 	}
 	s.l.r.rejected.Add(1)
-	s.respond(nil, resp.AppendError(nil, fmt.Sprintf("ERR max number of clients reached for user %s on this node (user-max-connections)", s.quota.user.Name)))
+	s.unavailable(s.lastCommand, resp.AppendError(nil, fmt.Sprintf("ERR max number of clients reached for user %s on this node (user-max-connections)", s.quota.user.Name)))
 	s.close()
 }

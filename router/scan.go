@@ -44,7 +44,7 @@ func (s *session) scanAll(cmd *command.Command, args [][]byte) (taken bool) {
 	if ahead {
 		return s.l.pauses.waitOrFail(s, cmd, s.waitingSince(), "this node's slot table is older than the cursor")
 	}
-	if free, replied := s.awaitPromotion(cmd); !free {
+	if free, replied := s.awaitPromotion(cmd, allGroups); !free {
 		return replied
 	}
 	w, more := w.Next(t)
@@ -238,7 +238,7 @@ func (s *session) keyReader(db int) keyscan.Reader {
 	r := s.l.r
 	return keyscan.Reader{
 		Table: func() *routing.Table { return r.table.Load().ForDatabase(db) },
-		DB:    db, Dial: r.dialTool, Stable: scannable, NoOwner: s.l.noOwner,
+		DB:    db, Dial: s.l.toolDialer(), Stable: scannable, NoOwner: s.l.noOwner,
 		Reserve: func(n int64) bool { return r.budget.reserve(n, r.MemoryBudget()/4*3) },
 		Release: func(n int64) { r.budget.used.Add(-n) },
 	}

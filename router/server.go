@@ -20,6 +20,8 @@ type server struct {
 	stats *stats.Server
 	// conns holds the shared connections by pool key, and durables those for writes that wait for replicas.
 	conns, durables []*backend
+	// takes and durableTakes are their equivalents for the pops of blocked clients.
+	takes, durableTakes []*backend
 	// dedicated holds the connections that one session at a time uses. See acquireDedicated.
 	dedicated []*backend
 	// larges are the connections for large requests, see readyLarge.
@@ -28,9 +30,7 @@ type server struct {
 	dialDelay time.Duration
 	retryAt   int64
 	lastErr   error
-	// lostSince is when the connection to the master broke, or 0 if requests are not waiting for it.
-	lostSince int64
-	probing   bool // a PING is in flight
+	outage
 	// runID is the server's run ID as of the last connection.
 	runID string
 	// stamp and part are scratch space for splitting a command. part is the index of this server's part, valid while stamp equals
@@ -54,7 +54,7 @@ type server struct {
 	retired bool
 }
 
-// connect returns the connection for a pool key, dialing if necessary. conns is s.conns or s.durables.
+// connect returns the connection for a pool key, dialing if necessary. conns is one of the shared pools.
 func (s *server) connect(conns *[]*backend, at poolKey) (*backend, error) {
 	for int(at) >= len(*conns) {
 		*conns = append(*conns, nil)
@@ -64,7 +64,10 @@ func (s *server) connect(conns *[]*backend, at poolKey) (*backend, error) {
 	}
 	b, err := s.newConn(at)
 	if err == nil {
-		(*conns)[at] = b
+		if conns == &s.durables || conns == &s.durableTakes {
+			b.durable = new(durable)
+		}
+		(*conns)[at], b.takes = b, conns == &s.takes || conns == &s.durableTakes
 	}
 	return b, err
 }
@@ -84,8 +87,14 @@ func (s *server) newConn(at poolKey) (*backend, error) {
 }
 
 // ready returns the connection for a pool key, or an error if it cannot accept a request now.
-func (s *server) ready(at poolKey) (*backend, error) {
-	b, err := s.connect(&s.conns, at)
+func (s *server) ready(at poolKey) (*backend, error) { return s.readyIn(&s.conns, at) }
+
+// readyIn is like ready for any of the shared pools.
+func (s *server) readyIn(conns *[]*backend, at poolKey) (*backend, error) {
+	if s.hung {
+		return nil, errBackendHung
+	}
+	b, err := s.connect(conns, at)
 	if err == nil && b.busy() {
 		err = errBackendBusy
 	}
@@ -102,7 +111,7 @@ func (s *server) backOff(err error) {
 // allConns returns the server's connections, including those being dialed.
 func (s *server) allConns() []*backend {
 	var all []*backend
-	for _, conns := range [][]*backend{s.conns, s.durables, s.dedicated, s.larges} {
+	for _, conns := range [][]*backend{s.conns, s.durables, s.takes, s.durableTakes, s.dedicated, s.larges} {
 		for _, b := range conns {
 			if b != nil {
 				all = append(all, b)
@@ -228,6 +237,9 @@ var errNoDedicated = errors.New("all dedicated connections are in use (private-c
 // acquireDedicated returns a connection for one session, for commands with server-side state. Leases and in-flight
 // counts apply as on shared connections.
 func (s *server) acquireDedicated(owner *session) (*backend, error) {
+	if s.hung {
+		return nil, errBackendHung
+	}
 	at := owner.poolKey()
 	for _, b := range s.dedicated {
 		if b.owner == nil && b.key == at {

@@ -131,6 +131,8 @@ type session struct {
 	// reserved is set for an operator session admitted beyond maxclients. limited is set if each command needs an access check, see
 	// limit.
 	reserved, limited bool
+	// strandedAt is when the session first needed a lease that the node lacked, or 0. See closeStranded.
+	strandedAt int64
 	// operator is set once an operator has run a CODIS command on it.
 	operator  atomic.Bool
 	discovery discovery
@@ -359,6 +361,9 @@ func (s *session) consume(buf []byte) (used int) {
 		if s.waitsSince != 0 {
 			l.stats.Waits.Observe(l.now - s.waitsSince)
 			s.waitsSince, s.stepsDone, s.scriptCalls = 0, nil, nil
+		}
+		if s.txn.active() && s.lastCommand != nil && s.lastCommand.Policy == command.PolicyExec { // even a refused EXEC ends it
+			s.txn.reset(s)
 		}
 		if s.tracking != nil && !s.txn.active() {
 			s.tracking.endRequest(s.lastCommand)

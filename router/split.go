@@ -312,7 +312,7 @@ func (sp *splitter) broadcast(s *session, cmd *command.Command, args [][]byte, f
 	if !s.permitted(cmd) {
 		return true
 	}
-	if free, replied := s.awaitPromotion(cmd); !free {
+	if free, replied := s.awaitPromotion(cmd, allGroups); !free {
 		return replied
 	}
 	if cmd.Flags.Has(command.FlagFlush) { // a flush also affects paused slots

@@ -500,7 +500,7 @@ func (b *backend) trackingLost() {
 		b.l.tracker.broadcast.invalidateAll()
 		return
 	}
-	if b.dedicated || b.durable != nil { // invalidations from these connections are never used
+	if b.dedicated || b.takes || b.durable != nil { // invalidations from these connections are never used
 		return
 	}
 	b.l.invalidateGroup(b.srv.Group)

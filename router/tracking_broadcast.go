@@ -92,7 +92,7 @@ func (bc *broadcaster) connect() (conns []*backend) {
 	for _, index := range bc.l.table.Masters {
 		srv := bc.l.servers[index]
 		fresh, missed := srv.broadcastConn() == nil, len(bc.clients) > 0
-		b, err := srv.connect(&srv.conns, broadcastKey)
+		b, err := srv.ready(broadcastKey)
 		if err != nil {
 			continue
 		}

@@ -393,7 +393,7 @@ func (t *txState) finishExec(s *session, q *request) func(reply []byte) {
 	return func(reply []byte) {
 		if n, _, ok := resp.ArrayLen(reply); selects && ok && n >= 0 {
 			s.db = db
-		} else if selects && isUnreadable(reply) { // the client cannot know its database
+		} else if selects && (q.lost || isUnreadable(reply)) { // the client cannot know its database
 			s.close()
 		}
 		s.l.complete(q, reply)

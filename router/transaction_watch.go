@@ -132,6 +132,14 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 	}
 	q := s.newRequest(cmd)
 	l.enter(q, slot)
+	if w := t.watch; w.keys == len(keys) {
+		q.then = func(l *loop, q *request, reply []byte) {
+			if resp.IsError(reply) && t.watch == w && t.open == nil { // the client will not send UNWATCH
+				t.unwatch()
+			}
+			l.complete(q, reply)
+		}
+	}
 	t.watch.send(q, s.db, frame)
 	return true
 }
@@ -211,6 +219,9 @@ func (s *server) preemptOldestWatch() bool {
 func (t *txState) connection(s *session, srv *server, cmd *command.Command) (*backend, error) {
 	if t.watch == nil {
 		return s.connection(srv, cmd)
+	}
+	if srv.hung {
+		return nil, errBackendHung
 	}
 	b := t.watch.b
 	s.writes.groups |= setOf(srv.Group)

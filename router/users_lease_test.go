@@ -26,6 +26,8 @@ func TestUsersNeedALease(t *testing.T) {
 			ann.wantNoReply()
 			now.Add(int64(time.Minute))
 			ann.wantNext(unconfirmedText)
+			ann.wantClosed()
+			ann = dialWire(t, r)
 			ann.send("AUTH ann x\r\n")
 			ann.wantNoReply()
 			until.Store(1 << 60)
@@ -34,12 +36,13 @@ func TestUsersNeedALease(t *testing.T) {
 			until.Store(1)
 			other.wantPart("OK", "AUTH admin boss")
 			other.wantPart("cluster_id", "CODIS.INFO")
-			for line, served := range map[string]string{"CODIS.INFO": "cluster_id", "ACL USERS": "ann", "KEYS *": "*0", "SLOWLOG LEN": ":", "CLIENT LIST": "user=ann", "AUTH ann x": "OK"} {
+			for line, served := range map[string]string{"CODIS.INFO": "cluster_id", "ACL USERS": "ann", "KEYS *": "*0", "SLOWLOG LEN": ":", "CLIENT LIST": "user=ann"} {
 				if mode == "stop" {
 					served = unconfirmedText
 				}
 				ann.wantPart(served, line)
 			}
+			dialWire(t, r).wantPart(map[bool]string{true: unconfirmedText, false: okText}[mode == "stop"], "AUTH ann x")
 			for _, line := range []string{"SELECT 1", "MULTI", "DISCARD"} {
 				ann.wantPart("OK", line)
 			}

@@ -2,7 +2,9 @@ package router
 
 import (
 	"bytes"
+	"cmp"
 	"math"
+	"slices"
 	"strconv"
 	"time"
 
@@ -27,9 +29,13 @@ const allGroups = groupSet(math.MaxUint64)
 
 func setOf(group int) groupSet { return 1 << (group & 63) }
 
-// writeSet has the groups that a session has written to, and those that may have lost its writes.
+// writeSet has the groups that a session has written to.
 type writeSet struct {
-	groups, doubted groupSet
+	// groups have writes that no WAIT has confirmed. doubted may have lost such writes, and replaced confirmed ones. last is what the last
+	// WAIT has covered.
+	groups, doubted, replaced, last groupSet
+	// confirmed has, for the other groups, the highest counts that WAIT has returned since the last write, and then those of WAITAOF.
+	confirmed map[groupSet][3]int64
 	// waiting is the session's WAIT in progress, or nil.
 	waiting *wait
 }
@@ -38,6 +44,51 @@ type writeSet struct {
 func (l *loop) doubtWrites(groups groupSet) {
 	for _, s := range l.sessions {
 		s.writes.doubted |= s.writes.groups & groups
+		for group := range s.writes.confirmed {
+			s.writes.replaced |= group & groups
+		}
+	}
+}
+
+// due returns the groups whose writes are not known to have the wanted counts. If there is none, the last WAIT is repeated.
+func (ws *writeSet) due(t *routing.Table, wanted []int64) (groups groupSet) {
+	for group, counts := range ws.confirmed {
+		for i, n := range wanted {
+			if counts[len(wanted)-1+i] < n {
+				groups |= group
+			}
+		}
+	}
+	var present groupSet
+	for _, index := range t.Masters {
+		present |= setOf(t.Targets[index].Group)
+	}
+	if (groups|ws.groups)&present == 0 {
+		groups = ws.last
+	}
+	ws.doubted |= groups & ws.replaced
+	return (groups | ws.groups) & present
+}
+
+// confirm records a wait's counts for the groups that have reached them.
+func (ws *writeSet) confirm(w *wait) {
+	for _, b := range w.backends {
+		group := setOf(b.srv.Group)
+		counts := ws.confirmed[group]
+		if group&ws.last&^w.short == 0 || slices.Max(w.wanted) <= 0 {
+			continue
+		}
+		if ws.groups&group != 0 {
+			counts, ws.groups, ws.replaced = [3]int64{}, ws.groups&^group, ws.replaced&^group
+		}
+		for i, n := range w.wanted {
+			at := len(w.wanted) - 1 + i
+			counts[at] = max(counts[at], n, w.least[i])
+		}
+		if ws.confirmed == nil {
+			ws.confirmed = map[groupSet][3]int64{}
+		}
+		ws.confirmed[group] = counts
 	}
 }
 
@@ -49,6 +100,8 @@ type wait struct {
 	// wanted holds the requested counts, and least holds the lowest counts that any master has returned. Both list numlocal
 	// (WAITAOF only), then numreplicas.
 	wanted, least []int64
+	// short has the groups that have not reached them.
+	short groupSet
 	// until is the deadline in loop time, or 0.
 	until int64
 	// before holds each master's offset before the PUBLISH. It is nil for WAIT.
@@ -65,22 +118,23 @@ func (ws *writeSet) wait(s *session, cmd *command.Command, args [][]byte) (taken
 		s.respond(cmd, []byte(refusal))
 		return true
 	}
-	if free, onReply := s.awaitPromotion(cmd); !free {
+	ws.last = ws.due(l.table, w.wanted)
+	if free, onReply := s.awaitPromotion(cmd, cmp.Or(ws.last, allGroups)); !free {
 		return onReply
 	}
 	if ws.doubted != 0 {
-		ws.doubted = 0
+		ws.doubted, ws.replaced = 0, ws.replaced&^ws.doubted
 		s.respond(cmd, w.reply())
 		return true
 	}
 	masters := l.table.Owners // if the session has written nothing (COMMANDS W2)
-	if ws.groups != 0 {
+	if ws.last != 0 {
 		masters = l.table.Masters
 	}
 	var at []*backend
 	for _, index := range masters {
 		srv := l.servers[index]
-		if ws.groups != 0 && ws.groups&setOf(srv.Group) == 0 {
+		if ws.last != 0 && ws.last&setOf(srv.Group) == 0 {
 			continue
 		}
 		b, err := srv.acquireDedicated(s)
@@ -211,7 +265,9 @@ func (w *wait) onReply(b *backend, reply []byte, listed []routing.Replica) {
 			w.least[i] = min(w.least[i], counts[i].Int)
 		}
 	}
-	b.owner = nil
+	if b.owner = nil; !enough {
+		w.short |= setOf(b.srv.Group)
+	}
 	if w.missing--; w.missing > 0 {
 		return
 	}
@@ -220,7 +276,9 @@ func (w *wait) onReply(b *backend, reply []byte, listed []routing.Replica) {
 		reply = w.reply()
 	}
 	if s := w.q.sess; s != nil {
-		s.writes.waiting = nil
+		if s.writes.waiting = nil; w.refusal == nil {
+			s.writes.confirm(w)
+		}
 	}
 	l.wake(w.q, reply)
 }

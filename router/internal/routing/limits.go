@@ -34,7 +34,7 @@ type Limits struct {
 	DurableReplicas          int
 	DurableStrict            bool
 	DurableTimeout           time.Duration
-	HoldDeadline             time.Duration
+	HoldDeadline, Lease      time.Duration
 	HoldRequests             int
 	HoldBytes                int64
 	QuorumLoss               QuorumLoss
@@ -84,7 +84,7 @@ func newLimits(state *topology.State) Limits {
 		DurableStrict:   s.Bool("durability-strict"),
 		DurableTimeout:  s.Duration("durability-timeout"),
 
-		HoldDeadline: s.Duration("hold-deadline"),
+		HoldDeadline: s.Duration("hold-deadline"), Lease: s.Duration("lease"),
 		HoldRequests: s.Int("hold-max-requests"),
 		HoldBytes:    s.Bytes("hold-max-bytes"),
 		QuorumLoss:   parseQuorumLoss(s.Text("on-quorum-loss")),
