@@ -57,7 +57,10 @@ func (t *txState) parts(s *session, cmd *command.Command, tx *transaction) (part
 		if srv == nil {
 			return nil, nil, taken
 		}
-		b, _ := t.connection(s, srv, cmd)
+		b, err := t.connection(s, srv, cmd)
+		if !t.canSend(s, cmd, srv, b, err) {
+			return nil, nil, true
+		}
 		parts = append(parts, &txPart{b: b})
 	}
 	partOf = make([]int, len(tx.commands))
