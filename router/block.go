@@ -10,6 +10,7 @@ import (
 
 	"codis/router/affinity"
 	"codis/router/command"
+	"codis/router/internal/compose"
 	"codis/router/internal/stats"
 	"codis/router/resp"
 )
@@ -49,6 +50,8 @@ type blocked struct {
 	// joint is non-nil if a single non-blocking command uses several keys. jointSlot is the slot of those keys.
 	joint     *affinity.Request
 	jointSlot int
+	// streams is non-nil for an XREAD whose keys may be in several slots.
+	streams *compose.Call
 	// withKey is set if the client's reply starts with the name of the key.
 	withKey bool
 	timer   *time.Timer
@@ -147,6 +150,9 @@ func (w *blocked) checkKeys(args [][]byte, keys []int) (err error) {
 	r := affinity.Request{DB: w.s.db, Cmd: w.cmd, Args: args, Keys: keys}
 	if len(w.takes) == len(keys) {
 		_, err = w.s.l.locator.locate(&r)
+	} else if w.s.composes(&r) {
+		w.streams = w.streamsOf(args)
+		_, err = w.s.l.locator.locate(&r)
 	} else {
 		w.joint = &affinity.Request{DB: r.DB, Cmd: r.Cmd, Args: cloneArgs(args), Keys: slices.Clone(keys)}
 		w.jointSlot, err = w.s.l.locator.admit(w.s, &r)
@@ -203,53 +209,6 @@ func parseTimeout(arg []byte) (time.Duration, []byte) {
 		return 0, nil
 	}
 	return max(time.Duration(seconds*float64(time.Second)), time.Millisecond), nil
-}
-
-// isLastID reports whether an XREAD ID selects only new entries.
-func isLastID(id []byte) bool { return string(id) == "$" }
-
-// resolveLastIDs replaces each $ in XREAD with the ID of the stream's last entry. Resending $ would never return anything (COMMANDS
-// B10).
-func (w *blocked) resolveLastIDs(args [][]byte, keys []int) {
-	w.taking = true
-	args = cloneArgs(args)
-	ids := args[keys[len(keys)-1]+1:]
-	var wanted []int
-	for i, id := range ids {
-		if i < len(keys) && isLastID(id) {
-			wanted = append(wanted, i)
-		}
-	}
-	missing := len(wanted)
-	for _, i := range wanted {
-		frame := resp.AppendCommandStrings(nil, "XREVRANGE", string(args[keys[i]]), "+", "-", "COUNT", "1")
-		sent := w.read(w.entries[0].queue.slot, frame, func(reply []byte, _ bool) {
-			if w.s.blocked != w {
-				return
-			}
-			r, _, err := resp.ParseReply(reply)
-			if err != nil || r.Err() != nil {
-				w.finish(reply)
-				return
-			}
-			ids[i] = []byte("0-0")
-			if len(r.Array) > 0 && len(r.Array[0].Array) > 0 {
-				ids[i] = bytes.Clone(r.Array[0].Array[0].Str)
-			}
-			if missing--; missing == 0 {
-				read, _ := w.cmd.ParseStreamRead(args) // already validated by parse
-				w.takes[0] = resp.AppendCommand(nil, read.Args...)
-				for _, e := range w.entries {
-					e.take = w.takes[0]
-				}
-				w.attempt()
-			}
-		})
-		if !sent && w.s.blocked == w {
-			w.finish([]byte("-TRYAGAIN cannot read the stream's last ID right now\r\n"))
-			return
-		}
-	}
 }
 
 // end unblocks the client on timeout or CLIENT UNBLOCK, once any pop in flight has completed (COMMANDS B5).

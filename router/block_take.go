@@ -15,6 +15,10 @@ const staleTake = int64(500 * time.Millisecond)
 
 // sendTake sends the non-blocking command for an entry. It calls done once, with a nil reply if there is none and the client can go on waiting.
 func (w *blocked) sendTake(e *waitEntry, done func(reply []byte)) {
+	if w.streams != nil && slices.ContainsFunc(w.entries, func(other *waitEntry) bool { return other.queue.slot != e.queue.slot }) {
+		w.readStreams(done)
+		return
+	}
 	l, s := w.s.l, w.s
 	b := w.connection(e.queue.slot, !w.class.shared)
 	if b == nil {
@@ -113,7 +117,7 @@ func (w *blocked) send(b *backend, slot int, frame []byte, unconfirmed unconfirm
 		slot = w.jointSlot
 	}
 	t := l.newRequest(nil, uint8(w.cmd.Family))
-	t.unconfirmed, t.needsLease = unconfirmed, l.needsLease(w.cmd)
+	t.unconfirmed, t.needsLease, t.values = unconfirmed, l.needsLease(w.cmd), 1
 	t.then = func(l *loop, t *request, reply []byte) {
 		if t.needsLease && !l.leased() { // the slot may have been reassigned
 			w.s.abort()

@@ -15,7 +15,7 @@ func TestFeatureBoundaries(t *testing.T) {
 	t.Parallel()
 	core := strings.Fields("in inPos out unsent conn fifo head tail pause unpause enqueue shelve markDirty writeNow")
 	fset := token.NewFileSet()
-	for name := range strings.FieldsSeq(`block block_queue block_take pubsub_subscribe discovery hotcache pubsub pubsub_listener script_users
+	for name := range strings.FieldsSeq(`block block_queue block_stream block_take compose pubsub_subscribe discovery hotcache pubsub pubsub_listener script_users
 		monitor scan scripts split tracking tracking_broadcast transaction transaction_split transaction_watch wait
 		locate script_guard script_acl script_audit script_functions script_history script_lists script_wrap sampler transaction_frames transaction_server transaction_slots module_sampler
 		colocate script_rehearsal transaction_park`) {

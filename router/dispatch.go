@@ -216,7 +216,12 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 			anchor = l.scriptGuard.anchorOf(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args})
 		}
 		var err error
-		switch slot, err = l.locator.admit(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys, Anchor: anchor}); {
+		if r := (&affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys, Anchor: anchor}); !s.composes(r) {
+			slot, err = l.locator.admit(s, r)
+		} else if slot, err = l.locator.locate(r); slot == everySlot && !l.table.OneGroup {
+			return s.compose(cmd, args, frame)
+		}
+		switch {
 		case err != nil:
 			return s.failOrWait(cmd, err)
 		case !s.permitted(cmd):
@@ -254,6 +259,9 @@ func (s *session) forwardKeyed(cmd *command.Command, args [][]byte, slot int, sr
 	var keys []string
 	if s.tracking != nil {
 		keys = s.tracking.keysOf(cmd, args, s.l.keys)
+	}
+	if len(args) > 3 {
+		cmd, frame = cmd.Adapt(args, frame)
 	}
 	var q *request
 	if cmd.Flags.Has(command.FlagCursor) {

@@ -38,7 +38,7 @@ func TestMetricsCountWhatWasSent(t *testing.T) {
 	const clients, rounds = 4, 100
 	var request []byte
 	for _, args := range [][]string{{"SET", "a", "1"}, {"GET", "a"}, {"INCR", "a"}, {"LPUSH", "a", "x"}, // an error
-		{"MGET", "a", keysOf(r, 1, 1, "m")[0], keysOf(r, 2, 1, "m")[0]}, {"HSET", "h", "f", "v"}, {"PING"}, {"EVAL", "return 1", "0"}, {"SUNION", "a", "b"}} { // CROSSSLOT
+		{"MGET", "a", keysOf(r, 1, 1, "m")[0], keysOf(r, 2, 1, "m")[0]}, {"HSET", "h", "f", "v"}, {"PING"}, {"EVAL", "return 1", "0"}, {"SMOVE", "a", "b", "m"}} { // CROSSSLOT
 		request = resp.AppendCommandStrings(request, args...)
 	}
 	want := map[string][2]float64{ // requests and errors per round

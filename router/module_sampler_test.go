@@ -27,7 +27,7 @@ func TestModuleWithUndeclaredKeys(t *testing.T) {
 	w.wantPart(":1", "RPUSH list x")
 	for _, c := range []struct{ lines, want string }{
 		{"CMS.MERGE cms:dst 2 cms:a cms:b WEIGHTS 1 2", "ADD cms PREFIX cms:]"},
-		{"JSON.MGET doc:1 doc:2 $.path", "ADD doc PREFIX doc:]"},
+		{"JSON.MGET doc:1 doc:2 $.path", "[]"},
 		{"OTHER.MERGE s:a 1 s:b", "script OTHER.MERGE accesses undeclared keys s:*"},
 		{"MULTI;OTHER.MERGE t:a t:b;EXEC", "PREFIX t:"},
 		{"OTHER.MERGE fine list missing", "[]"},
@@ -45,5 +45,8 @@ func TestModuleWithUndeclaredKeys(t *testing.T) {
 	}
 	sharded.wantPart("run CODIS.COLOCATE ADD cms PREFIX cms:", "CMS.MERGE cms:dst 2 cms:a cms:b")
 	sharded.wantPart(":0", "CMS.MERGE {c}dst 2 {c}a {c}b")
+	near, far := keysOf(two, 1, 1, "doc")[0], keysOf(two, 2, 1, "doc")[0]
+	sharded.wantPart("OK", "MSET", near, "1", far, "22")
+	sharded.wantReply("*3\r\n:2\r\n:1\r\n:0\r\n", "JSON.MGET", far, near, "none", "$")
 	sharded.wantPart("-ERR", "CMS.MERGE dst")
 }

@@ -64,6 +64,7 @@ func TestSlowPipelineLeavesRoomForOthers(t *testing.T) {
 func TestBufferedRepliesEvictNothing(t *testing.T) {
 	resptest.Long(t)
 	t.Parallel()
+	resptest.Needs(t, 7, 0)
 	const maxMemory = 32 << 20
 	value := strings.Repeat("v", 250<<10)
 	for name, c := range map[string]struct {
@@ -73,6 +74,8 @@ func TestBufferedRepliesEvictNothing(t *testing.T) {
 		"new clients":                  {repeated(16, "GET", "k0"), 16, 0},
 		"clients that had small reads": {repeated(16, "GET", "k0"), 16, 60},
 		"after small values":           {repeated(100, "GET", "small") + repeated(16, "GET", "k0"), 116, 0},
+		"GETEX":                        {repeated(16, "GETEX", "k0", "PERSIST"), 16, 0},
+		"SET with GET":                 {repeated(16, "SET", "k0", "v", "NX", "GET"), 16, 0},
 		"MGET":                         {repeated(2, "MGET", "k0", "k1", "k2", "k3", "k4", "k5", "k6", "k7"), 2, 0},
 		"transactions":                 {repeated(1, "MULTI") + repeated(16, "GET", "k0") + repeated(1, "EXEC"), 18, 0},
 	} {

@@ -125,6 +125,25 @@ func (s *session) connectionFor(srv *server, cmd *command.Command, isTake bool) 
 	return b, err
 }
 
+// useDedicated is the equivalent of connection for one that the session already has.
+func (s *session) useDedicated(b *backend, writes bool) error {
+	switch {
+	case b.srv.hung:
+		return errBackendHung
+	case b.state == backendClosed:
+		return errBackendClosed
+	case !writes:
+		return nil
+	}
+	if s.writes.groups |= setOf(b.srv.Group); s.l.table.Limits.DurableReplicas > 0 {
+		if b.durable == nil {
+			b.durable = new(durable)
+		}
+		b.durable.writes = true
+	}
+	return nil
+}
+
 // lags reports whether the connection's oldest request has waited for at least d.
 func (b *backend) lags(d time.Duration) bool {
 	return b.fifo.len() > 0 && b.l.now-b.fifo.peek().start >= int64(d)
@@ -140,7 +159,7 @@ func (s *session) newRequest(cmd *command.Command) *request {
 	q.muted = s.muted()
 	q.needsLease = s.l.needsLease(cmd)
 	q.readonly, q.unconfirmed = cmd.Flags.Has(command.FlagReadonly), s.l.ifUnconfirmed(cmd, alwaysError)
-	if cmd.Flags&(command.FlagWrite|command.FlagTakes) != command.FlagWrite {
+	if cmd.Flags&(command.FlagWrite|command.FlagTakes|command.FlagReturnsData|command.FlagLearned) != command.FlagWrite {
 		q.values = 1
 	}
 	s.cost.wait--
@@ -192,6 +211,24 @@ func (s *session) repeat(q *request, number int64, frame []byte) bool {
 	s.l.complete(q, []byte(okText))
 	s.unpause(0)
 	return true
+}
+
+// redo discards a suspended request that has had no effect, and dispatches frame in its place, with a step marked as done.
+func (s *session) redo(q *request, frame []byte, step string) {
+	if q.sess == s && s.pause&pauseClosing != 0 {
+		s.abort()
+	} else if q.sess == s {
+		in := s.l.pool.Append(s.l.pool.Append(nil, frame), s.in[s.inPos:])
+		if s.releaseInput(0); q.muted && s.reply == replyOn {
+			s.reply = replySkip
+		}
+		if t := s.tracking; t != nil {
+			t.caching = t.mode == trackOptIn
+		}
+		s.in, s.waitsSince, s.stepsDone, s.shown = in, s.l.now, []string{step}, true
+	}
+	q.muted, q.needsLease = true, false
+	s.l.wake(q, []byte(okText))
 }
 
 // wake completes a suspended request and resumes its session, if that is still open.

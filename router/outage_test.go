@@ -99,7 +99,7 @@ func TestSubscriptionStartsBeforeItsConfirmation(t *testing.T) {
 
 func TestSubscribeDuringSwitchover(t *testing.T) {
 	for _, earlier := range []string{"PING", "SUBSCRIBE"} {
-		n := newPromoter(t, Config{Loops: 1}, "hold-deadline", "1m")
+		n := newPromoter(t, Config{Loops: 1, Clock: func() int64 { return 1 }}) // the handover never times out
 		one, two := keysOf(n.r, 1, 1, "a")[0], keysOf(n.r, 2, 1, "b")[0]
 		sub, w := dialWire(t, n.r), dialWire(t, n.r)
 		dialWire(t, n.r).do(earlier, "other")

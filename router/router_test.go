@@ -251,7 +251,7 @@ func TestBasics(t *testing.T) {
 	w.wantReply(":4\r\n", "EXISTS", "a", "b", "c", "d", "e")
 	w.wantReply(":4\r\n", "DBSIZE")
 	w.wantReply(":3\r\n", "DEL", "a", "b", "c", "zz")
-	w.wantReply("-CROSSSLOT Keys in request don't hash to the same slot: use a common hash tag, as in {user1}:name and {user1}:cart, or run CODIS.COLOCATE ADD a PREFIX a PREFIX b\r\n", "SUNION", "a", "b")
+	w.wantReply("-CROSSSLOT Keys in request don't hash to the same slot: use a common hash tag, as in {user1}:name and {user1}:cart, or run CODIS.COLOCATE ADD a PREFIX a PREFIX b\r\n", "SMOVE", "a", "b", "m")
 	w.wantReply("*2\r\n$11\r\nCODIS.SLOTS\r\n$1\r\n5\r\n", "CODIS.SLOTS", "5")
 	w.wantReply("+OK\r\n", "FLUSHALL")
 	w.wantReply(":0\r\n", "DBSIZE")

@@ -25,6 +25,7 @@ const (
 	noMultiText   = "-ERR EXEC without MULTI\r\n"
 	noDiscardText = "-ERR DISCARD without MULTI\r\n"
 	watchLateText = "-ERR WATCH inside MULTI is not allowed\r\n"
+	abortedPrefix = "-EXECABORT Transaction discarded because of: "
 	abortedText   = "-EXECABORT Transaction discarded because of previous errors.\r\n"
 )
 
@@ -96,8 +97,8 @@ type transaction struct {
 	split bool
 	// splits is set once EXEC has found that the transaction may be split. anchored is set if it has a script without keys.
 	splits, anchored bool
-	// watched is set while the parts of a split transaction with WATCH are sent.
-	watched bool
+	// staged is set while the parts of a split transaction are sent in stages.
+	staged bool
 	// layout is the layout that the slots were computed for. separated is set if the keys are in different slots, and are
 	// either waiting for a rule or were separated by a newer layout.
 	layout    routing.Layout
@@ -205,6 +206,7 @@ func (t *txState) queue(s *session, cmd *command.Command, args [][]byte, frame [
 			frame = appendSelect(nil, -1)
 		}
 	}
+	_, frame = cmd.Adapt(args, frame)
 	c := queued{cmd: cmd, slot: slot, db: tx.db}
 	if cmd.Flags.Has(command.FlagCursor) {
 		r, runID := s.l.table.Slots[slot], ""
@@ -453,7 +455,7 @@ func (tx *transaction) send(b *backend, q *request, commands []int, done func(l 
 		}
 		switch {
 		case refusal != nil && resp.IsError(reply):
-			reply = append([]byte("-EXECABORT Transaction discarded because of: "), refusal...)
+			reply = append([]byte(abortedPrefix), refusal...)
 		case len(edits.changes)+len(edits.hidden) > 0:
 			reply = edits.apply(reply, b)
 		}

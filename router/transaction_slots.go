@@ -20,6 +20,10 @@ func (t *txState) place(s *session, r *affinity.Request) (int, error) {
 			return t.placeClusterRead(r)
 		}
 		slot, err = l.locator.locateDatabase(s, r)
+	} else if slot == everySlot && tx.composes(r) {
+		if !l.table.OneGroup {
+			return t.placeComposed(r)
+		}
 	} else if slot == everySlot && r.Cmd.Policy != command.PolicySplit {
 		if !l.table.OneGroup && !l.r.automatic() {
 			t.recordRefused(l, r)

@@ -9,9 +9,20 @@ import (
 	"codis/router/resp"
 )
 
+// The parts of a split transaction run in stages. A stage starts only if no earlier part has failed.
+const (
+	watchedStage = iota
+	mainStage
+	// removalStage has the slots that only lose data, so that a full group cannot leave a client with neither the old nor the new key.
+	removalStage
+)
+
+const skippedText = "-ERR not run, because another group has failed its part of the transaction\r\n"
+
 // txPart is one server's part of a split transaction.
 type txPart struct {
 	b        *backend
+	stage    int
 	commands []int
 	// reply is the unconsumed part of the reply to EXEC, or an error that applies to all of the part's commands.
 	reply  []byte
@@ -21,6 +32,9 @@ type txPart struct {
 // execSplit runs one transaction per server, once all connections are available. A
 // failed part returns its error for each of its commands.
 func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
+	if ready, taken := t.awaitComposed(s, cmd); !ready {
+		return taken
+	}
 	tx, joins := t.open.bySlot()
 	parts, partOf, taken := t.parts(s, cmd, tx)
 	if parts == nil {
@@ -37,9 +51,11 @@ func (t *txState) execSplit(s *session, cmd *command.Command) (taken bool) {
 			finish(joinParts(parts, partOf, joins))
 		}
 	}
-	if t.watch != nil {
-		tx.sendWatched(whole, parts, replied)
-		t.watch.b.owner, t.watch = nil, nil // EXEC also unwatches
+	if slices.ContainsFunc(parts, func(p *txPart) bool { return p.stage != mainStage }) {
+		s.awaitReplies() // later requests must not overtake a stage
+		if tx.sendStaged(whole, parts, replied); t.watch != nil {
+			t.watch.b.owner, t.watch = nil, nil // EXEC also unwatches
+		}
 	} else {
 		for _, p := range parts {
 			tx.sendPart(whole, p, replied)
@@ -63,7 +79,7 @@ func (t *txState) parts(s *session, cmd *command.Command, tx *transaction) (part
 		}
 		parts = append(parts, &txPart{b: b})
 	}
-	partOf = make([]int, len(tx.commands))
+	partOf, removals := make([]int, len(tx.commands)), tx.removals()
 	for i, c := range tx.commands {
 		slot := c.slot
 		if slot == noSlot && c.cmd.Name == "scan" {
@@ -76,13 +92,17 @@ func (t *txState) parts(s *session, cmd *command.Command, tx *transaction) (part
 		if srv == nil {
 			return nil, nil, taken
 		}
-		at := slices.IndexFunc(parts, func(p *txPart) bool { return p.b.srv == srv })
+		stage := mainStage
+		if removals[slot] {
+			stage = removalStage
+		}
+		at := slices.IndexFunc(parts, func(p *txPart) bool { return p.b.srv == srv && (p.stage == stage || p.stage == watchedStage) })
 		if at < 0 {
 			b, err := s.connection(srv, cmd)
 			if !t.canSend(s, cmd, srv, b, err) {
 				return nil, nil, true
 			}
-			at, parts = len(parts), append(parts, &txPart{b: b})
+			at, parts = len(parts), append(parts, &txPart{b: b, stage: stage})
 		}
 		if ready, taken := t.prepare(s, cmd, parts[at].b, tx, i); !ready {
 			return nil, nil, taken
@@ -93,34 +113,78 @@ func (t *txState) parts(s *session, cmd *command.Command, tx *transaction) (part
 	return parts, partOf, true
 }
 
-// sendWatched sends the part with the watched keys first, and the other parts only if it commits. Otherwise its reply becomes the
-// reply to EXEC.
-func (tx *transaction) sendWatched(whole *request, parts []*txPart, replied func(p *txPart, reply []byte)) {
+// removals returns the slots of removalStage. With transactions split, each group's commands stay in one stage.
+func (tx *transaction) removals() (slots map[int]bool) {
+	t := tx.owner.l.table
+	adds := func(c queued) bool {
+		return c.slot != noSlot && (c.cmd.Flags.Has(command.FlagDenyOOM) || c.cmd.RunsScript())
+	}
+	removes := func(c queued) bool { return c.slot != noSlot && c.cmd.Flags.Has(command.FlagWrite) && !adds(c) }
+	if !slices.ContainsFunc(tx.commands, adds) || !slices.ContainsFunc(tx.commands, removes) {
+		return nil
+	}
+	slots, growing := map[int]bool{}, map[int]bool{}
+	for _, c := range tx.commands {
+		if adds(c) {
+			slots[c.slot], growing[t.GroupOf(c.slot)] = false, true
+		}
+	}
+	for _, c := range tx.commands {
+		if _, decided := slots[c.slot]; !decided && c.slot != noSlot {
+			slots[c.slot] = !growing[t.GroupOf(c.slot)] || len(growing) > 1 && !t.Limits.SplitTransactions
+		}
+	}
+	return slots
+}
+
+// sendStaged sends the parts stage by stage. If the watched part does not commit, its reply becomes the reply to EXEC.
+func (tx *transaction) sendStaged(whole *request, parts []*txPart, replied func(p *txPart, reply []byte)) {
 	l, kept := parts[0].b.l, *tx
-	kept.frames, kept.watched = bytes.Clone(tx.frames), true
-	for _, c := range tx.commands { // no slot may migrate between the parts
+	kept.frames, kept.staged = bytes.Clone(tx.frames), true
+	for _, c := range tx.commands { // no slot may migrate between the stages
 		if c.slot != noSlot && !slices.Contains(whole.slots, uint16(c.slot)) {
 			l.enter(whole, c.slot)
 		}
 	}
-	lapses := l.lapses
-	kept.sendPart(whole, parts[0], func(p *txPart, reply []byte) {
-		if n, _, ok := resp.ArrayLen(reply); !ok || n < 0 {
-			l.complete(whole, reply)
-			return
-		}
-		replied(p, reply)
-		for _, p := range parts[1:] {
-			switch {
-			case p.b.state == backendClosed:
-				replied(p, p.b.srv.appendError(nil, errBackendClosed))
-			case whole.needsLease && (!l.leased() || l.lapses != lapses): // the slots may have migrated
-				replied(p, p.b.srv.appendError(nil, errBackendNoLease))
-			default:
-				kept.sendPart(whole, p, replied)
+	lapses, failed := l.lapses, false
+	var run func(stage int)
+	run = func(stage int) {
+		missing, skips := 1, failed
+		next := func() {
+			if missing--; missing == 0 && stage < removalStage {
+				run(stage + 1)
 			}
 		}
-	})
+		done := func(p *txPart, reply []byte) {
+			if n, _, ok := resp.ArrayLen(reply); stage == watchedStage && (!ok || n < 0) {
+				l.complete(whole, reply)
+				return
+			}
+			failed = failed || resp.IsError(reply)
+			replied(p, reply)
+			next()
+		}
+		for _, p := range parts {
+			if p.stage != stage {
+				continue
+			}
+			switch missing++; {
+			case skips:
+				done(p, []byte(skippedText))
+			case p.b.state == backendClosed:
+				done(p, p.b.srv.appendError(nil, errBackendClosed))
+			case whole.needsLease && (!l.leased() || l.lapses != lapses): // the slots may have migrated
+				done(p, p.b.srv.appendError(nil, errBackendNoLease))
+			default:
+				if p.b.durable != nil { // an earlier batch has taken the WAIT
+					p.b.durable.writes = true
+				}
+				kept.sendPart(whole, p, done)
+			}
+		}
+		next()
+	}
+	run(watchedStage)
 }
 
 // sendPart sends one part, and calls replied with the reply to EXEC.
@@ -144,7 +208,7 @@ func (tx *transaction) trackPart(q *request, p *txPart) {
 	var keys []string
 	for _, i := range p.commands {
 		r := tx.request(i)
-		if keys = append(keys, s.tracking.keysOf(r.Cmd, r.Args, r.Keys)...); r.DB != s.db || p.b.key != s.poolKey() || tx.watched {
+		if keys = append(keys, s.tracking.keysOf(r.Cmd, r.Args, r.Keys)...); r.DB != s.db || p.b.key != s.poolKey() || tx.staged || r.Spreads() {
 			srv = nil
 		}
 	}

@@ -220,16 +220,5 @@ func (t *txState) connection(s *session, srv *server, cmd *command.Command) (*ba
 	if t.watch == nil {
 		return s.connection(srv, cmd)
 	}
-	if srv.hung {
-		return nil, errBackendHung
-	}
-	b := t.watch.b
-	s.writes.groups |= setOf(srv.Group)
-	if s.l.table.Limits.DurableReplicas > 0 {
-		if b.durable == nil {
-			b.durable = new(durable)
-		}
-		b.durable.writes = true
-	}
-	return b, nil
+	return t.watch.b, s.useDedicated(t.watch.b, true)
 }

@@ -64,8 +64,8 @@ func (j *checker) check(c *call) (name, why string) {
 	if r != nil && row.RunsScript() {
 		j.script.name, j.script.run, j.script.failed = name, affinity.NewScriptRun(nil, r), why != ""
 	}
-	if r != nil && row.Policy == command.PolicySplit {
-		slot = r.Slot(nil) // it is split only in a batch
+	if r != nil && (row.Policy == command.PolicySplit || r.Spreads()) {
+		slot, why = r.Slot(nil), "" // it is split only in a batch
 	}
 	if open := j.clients[c.client]; why == "" {
 		if why = j.transaction(row, r, c.client, slot); why != "" && row.Name == "exec" {

@@ -213,6 +213,8 @@ const (
 	FlagWholeDatabase
 	// FlagFixedText marks commands whose errors and status replies never quote an argument.
 	FlagFixedText
+	// FlagReturnsData marks writes without FlagTakes whose reply can contain stored values.
+	FlagReturnsData
 )
 
 // serverFlagNames lists the names of the server's flags in bit order.

@@ -180,6 +180,7 @@ var extraFlags = map[string]Flags{
 	"bzpopmin": FlagTakes, "bzpopmax": FlagTakes, "bzmpop": FlagTakes,
 	"spop": FlagTakes, "zpopmin": FlagTakes, "zpopmax": FlagTakes, "zmpop": FlagTakes,
 	"getdel": FlagTakes, "getset": FlagTakes, "hgetdel": FlagTakes,
+	"getex": FlagReturnsData, "hgetex": FlagReturnsData, "sort": FlagReturnsData, "georadius": FlagReturnsData, "georadiusbymember": FlagReturnsData,
 	"xread": FlagMayBlock, "xreadgroup": FlagMayBlock | FlagTakes, "xclaim": FlagTakes, "xautoclaim": FlagTakes,
 	// Scripts often implement queues, so their replies may hold the only copy of an element.
 	"eval": FlagTakes | FlagScriptText, "eval_ro": FlagScriptText, "evalsha": FlagTakes | FlagScript, "fcall": FlagTakes,

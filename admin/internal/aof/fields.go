@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"codis/migrate/redis"
+	"codis/router/command"
 	"codis/router/resp"
 )
 
@@ -41,12 +42,21 @@ func ReplayOf(release string) Replay {
 // distant is an expiry time in the year 2286.
 const distant = "9999999999999"
 
+// loadable returns the encoded command without the option that would abort the server. Nodes remove it from requests, but not from scripts.
+func (c *Command) loadable() []byte {
+	if !c.Is("VADD") || len(c.Args) < 5 {
+		return c.Raw
+	}
+	_, frame := command.Lookup(c.Args[0]).Adapt(c.Args, c.Raw)
+	return frame
+}
+
 // Misreads reports whether the server may load one of the files wrongly.
 func (r Replay) Misreads(paths []string) (found bool) {
 	for _, path := range paths {
 		if r != Faithful && !found && !ReadHeader(path).Snapshot {
 			_, _ = Scan(path, 0, func(c *Command) bool { // the server reports damage
-				found = c.Is("HPERSIST") || r == AccessesExpired && c.Is("HPEXPIREAT")
+				found = c.Is("HPERSIST") || r == AccessesExpired && c.Is("HPEXPIREAT") || len(c.loadable()) != len(c.Raw)
 				return !found
 			})
 		}
@@ -76,7 +86,7 @@ func (r Replay) Amend(to io.Writer, path string, length int64) error {
 			_, _ = w.Write(resp.AppendCommand(nil, slices.Concat([][]byte{[]byte("HPEXPIREAT"), c.Args[1], []byte(distant)}, c.Args[2:])...))
 		}
 		revived = c.Is("HPEXPIREAT") && len(c.Args) > 2 && string(c.Args[2]) == distant
-		_, _ = w.Write(c.Raw)
+		_, _ = w.Write(c.loadable())
 		return c.End < length
 	})
 	if err != nil && whole < length {

@@ -267,3 +267,22 @@ func TestLostWritesLeaveAGap(t *testing.T) {
 	nodetest.WantText(t, c.Run("journal"), "files were damaged")
 	c.Refuses("rewind --from "+nodetest.KeptCopies(t, c.addr)[0].ID, "is damaged", "nothing was changed")
 }
+
+func TestServerRestartsAfterVADDWithCASInAScript(t *testing.T) {
+	resptest.Long(t)
+	resptest.NeedsRedis(t)
+	resptest.Needs(t, 8, 0)
+	t.Parallel()
+	c := newCluster(t, 1, 0)
+	for _, element := range []string{"a", "b", "c"} {
+		c.do("EVAL", "return redis.call('vadd', KEYS[1], 'values', 2, 1, 2, ARGV[1], 'cas')", "1", "vectors", element)
+	}
+	c.quiesce(c.servers()[0])
+	c.powerOff()
+	for _, p := range c.Nodes {
+		p.Start(t)
+	}
+	if got := c.do("VCARD", "vectors").Int; got != 3 {
+		t.Errorf("got %d elements", got)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -72,6 +73,8 @@ func supportOf(c *command.Command) (level, note string) {
 		return "supported", ""
 	case c.Policy == command.PolicyBlock && c.Last < 0: // BLPOP and the like pop from each key separately
 		return "supported", "Keys may be in different slots"
+	case regexp.MustCompile(`^[sz](inter|union|diff|rangestore)|^(pfcount|xread|msetex)$`).MatchString(c.Name):
+		return "supported", "[Runs across groups](clients.md#commands-across-groups), with limits"
 	case c.HasKeys() && c.Key == 0:
 		return "same slot only", ""
 	}
