@@ -187,6 +187,9 @@ type ruleChange struct {
 
 func (o *Ops) ruleAdd(ctx context.Context, who Caller, r RuleAdd) (RuleChanged, error) {
 	add := topology.RuleAdd{Rule: r.rule(), Options: r.limits(), Replace: r.Replace}
+	if add.Rule.Kind == topology.RuleObject && len(r.Prefixes) > 1 && o.cfg.Store.State().Format >= topology.RuleBaseFormat {
+		add.Rule.Base = r.Prefixes[0]
+	}
 	plan := func(ctx context.Context, s *topology.State) (ruleChange, error) {
 		rest, superseded := withoutSuperseded(s, add.Rule)
 		if _, err := simulate(rest, add); err != nil {

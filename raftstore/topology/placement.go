@@ -3,6 +3,7 @@ package topology
 import (
 	"bytes"
 	"cmp"
+	"hash/crc32"
 	"slices"
 	"strings"
 )
@@ -15,6 +16,8 @@ type Placement struct {
 	hasExact [SlotCount]bool
 	// residents holds, by slot, the complete or replaced rules whose keys are all in that slot.
 	residents map[int][]*Rule
+	// kin holds the prefixes of the rules for objects, by Rule.BaseOf.
+	kin map[string][]string
 }
 
 // layer holds the rules of one kind.
@@ -34,6 +37,8 @@ type placedRule struct {
 	owners *[SlotCount]int
 	// replaced holds the rules of Rule.Replaces.
 	replaced *Placement
+	// baseCRC is the checksum of Rule.Base.
+	baseCRC uint32
 }
 
 // prefixTable is sorted by prefix.
@@ -51,10 +56,10 @@ func (s *State) compile(rules []Rule) *Placement {
 	if len(rules) == 0 {
 		return nil
 	}
-	p := &Placement{residents: map[int][]*Rule{}}
+	p := &Placement{residents: map[int][]*Rule{}, kin: map[string][]string{}}
 	layers := map[RuleKind]*layer{RuleObject: &p.objects, RuleExact: &p.exact, RulePin: &p.pins, RuleSplit: &p.splits}
 	for i := range rules {
-		r := &placedRule{Rule: &rules[i], replaced: s.compile(rules[i].former())}
+		r := &placedRule{Rule: &rules[i], replaced: s.compile(rules[i].former()), baseCRC: crc32.ChecksumIEEE([]byte(rules[i].Base))}
 		if r.Partial() {
 			r.owners = new([SlotCount]int)
 			for slot := range s.Slots {
@@ -63,6 +68,11 @@ func (s *State) compile(rules []Rule) *Placement {
 		}
 		layers[r.Kind].add(r)
 		p.addResidents(r)
+		for _, prefix := range r.Prefixes {
+			if base := r.BaseOf(prefix); r.Kind == RuleObject && !slices.Contains(p.kin[base], prefix) {
+				p.kin[base] = append(p.kin[base], prefix)
+			}
+		}
 	}
 	for _, l := range layers {
 		l.everywhere = l.everywhere.sorted()
@@ -182,10 +192,18 @@ func (p *Placement) locateObject(db int, tag []byte) (slot int, by *Rule) {
 	case e == nil:
 		return hashSlot(tag), nil
 	case e.rule.owners == nil:
-		return hashSlot(e.object(tag)), e.rule.Rule
+		return e.slot(tag), e.rule.Rule
 	default:
-		return e.rule.place(db, tag, hashSlot(e.object(tag)), hashSlot(tag), nil)
+		return e.rule.place(db, tag, e.slot(tag), hashSlot(tag), nil)
 	}
+}
+
+// slot returns the slot of a tag's object.
+func (e *prefixEntry) slot(tag []byte) int {
+	if e.rule.Base == "" {
+		return hashSlot(e.object(tag))
+	}
+	return int(crc32.Update(e.rule.baseCRC, crc32.IEEETable, e.object(tag)[len(e.prefix):]) % SlotCount)
 }
 
 // object truncates a tag after its ID.
@@ -220,15 +238,30 @@ func (r *placedRule) excepts(slot, home int) bool {
 }
 
 // Tag returns the text that a key shares with the keys that its application expects in the same slot. That is the key's HashTag,
-// truncated after the object's ID if a RuleObject matches it.
+// or its object's base and ID if a RuleObject matches it.
 func (p *Placement) Tag(db int, key []byte) []byte {
+	tag, e := p.ownTag(db, key)
+	if e != nil && e.rule.BaseOf(e.prefix) != e.prefix {
+		return append([]byte(e.rule.Base), tag[len(e.prefix):]...)
+	}
+	return tag
+}
+
+// ownTag is like Tag, but keeps the key's prefix. It also returns the entry of the complete RuleObject that matches, or nil.
+func (p *Placement) ownTag(db int, key []byte) ([]byte, *prefixEntry) {
 	tag := HashTag(key)
 	if p != nil {
 		if e := p.objects.find(db, tag); e != nil && e.rule.owners == nil {
-			return e.object(tag)
+			return e.object(tag), e
 		}
 	}
-	return tag
+	return tag, nil
+}
+
+// InObject reports whether a complete RuleObject matches a key, even if another rule takes precedence.
+func (p *Placement) InObject(db int, key []byte) bool {
+	_, e := p.ownTag(db, key)
+	return e != nil
 }
 
 // Splits reports whether a RuleSplit matches a key.
@@ -246,7 +279,7 @@ func (p *Placement) HasExact() bool { return p != nil && !p.exact.empty() }
 func (p *Placement) Covering(db int, prefix []byte) *Rule {
 	prefix, exact := bytes.CutSuffix(prefix, []byte(Exact))
 	_, rule := p.Locate(db, prefix)
-	if _, longer := p.Locate(db, append(slices.Clip(prefix), 0)); !exact && longer != rule { // the rule has only the exact key
+	if _, longer := p.Locate(db, append(slices.Clip(prefix), 0xff)); !exact && longer != rule { // no prefix has this byte, so the rule has only the exact key
 		return nil
 	}
 	if rule != nil && rule.Kind != RulePin {

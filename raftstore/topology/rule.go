@@ -1,6 +1,8 @@
 package topology
 
 import (
+	"cmp"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strconv"
@@ -9,6 +11,9 @@ import (
 
 // RuleKindsFormat is the first format with a Rule.Kind, concurrent rule jobs, and the settings transactions batch and script-keys check.
 const RuleKindsFormat Format = 9
+
+// RuleBaseFormat is the first format with a Rule.Base.
+const RuleBaseFormat Format = 10
 
 // RuleKind says what a rule does with the keys that it matches. Only a RuleSplit can overlap a rule of its own kind. Where rules of different kinds do,
 // RulePin takes precedence over RuleExact, and that over RuleObject.
@@ -26,8 +31,15 @@ const (
 	RuleSplit RuleKind = "split"
 )
 
+// basedKind is the encoding of RuleObject in a rule with a Base. An older codis command rejects it, whereas it would ignore the unknown
+// field, and back up or rewind keys in the wrong groups.
+const basedKind = "based-object"
+
 // UnmarshalText implements encoding.TextUnmarshaler. It rejects unknown values.
 func (k *RuleKind) UnmarshalText(text []byte) error {
+	if string(text) == basedKind {
+		text = []byte(RuleObject)
+	}
 	return decodeEnum(k, text, RulePin, RuleExact, RuleObject, RuleSplit)
 }
 
@@ -55,7 +67,24 @@ type Rule struct {
 	Separator string `json:"separator,omitempty"`
 	// ExceptPairs replaces Except in a RuleObject, whose keys move from every group to every other. It is sorted.
 	ExceptPairs []GroupPair `json:"except_pairs,omitempty"`
+	// Base, if set in a RuleObject, replaces a key's prefix before hashing. With the base user:, tags:7 has the slot of user:7.
+	Base string `json:"base,omitempty"`
 }
+
+// MarshalJSON implements json.Marshaler.
+func (r Rule) MarshalJSON() ([]byte, error) {
+	type fields Rule
+	if r.Kind == RuleObject && r.hasBase() {
+		r.Kind = basedKind
+	}
+	return json.Marshal(fields(r))
+}
+
+// hasBase reports whether the rule, or one that it replaces, has a Base.
+func (r Rule) hasBase() bool { return r.Base != "" || slices.ContainsFunc(r.former(), Rule.hasBase) }
+
+// BaseOf returns the prefix by which a RuleObject hashes the keys with one of its Prefixes.
+func (r *Rule) BaseOf(prefix string) string { return cmp.Or(r.Base, prefix) }
 
 // GroupPair holds the group that a key belongs to without a rule, and then its group with the rule.
 type GroupPair [2]int
@@ -69,11 +98,12 @@ type FormerRule struct {
 	Auto      *Automatic `json:"auto,omitempty"`
 	Kind      RuleKind   `json:"kind,omitempty"`
 	Separator string     `json:"separator,omitempty"`
+	Base      string     `json:"base,omitempty"`
 }
 
 // Rule returns the rule as it was.
 func (f FormerRule) Rule() Rule {
-	return Rule{Name: f.Name, DB: f.DB, Prefixes: f.Prefixes, Slot: f.Slot, Auto: f.Auto, Kind: f.Kind, Separator: f.Separator}
+	return Rule{Name: f.Name, DB: f.DB, Prefixes: f.Prefixes, Slot: f.Slot, Auto: f.Auto, Kind: f.Kind, Separator: f.Separator, Base: f.Base}
 }
 
 func (r Rule) former() (rules []Rule) {
@@ -132,7 +162,7 @@ func (r Rule) equal(o Rule) bool {
 // same reports whether two rules are equal, ignoring the fields that track a job's progress.
 func (r Rule) same(o Rule) bool {
 	return r.Name == o.Name && r.Slot == o.Slot && r.database() == o.database() && slices.Equal(r.Prefixes, o.Prefixes) &&
-		r.Kind == o.Kind && r.Separator == o.Separator
+		r.Kind == o.Kind && r.Separator == o.Separator && r.Base == o.Base
 }
 
 // covers reports whether o is a prefix rule of the same kind, and r matches every key that o matches.

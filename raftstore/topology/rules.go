@@ -54,7 +54,7 @@ func (s *State) replacedBy(b RuleAdd) (replaced []FormerRule, _ error) {
 			return nil, refuse(CodeBadArg, "the new rule does not widen rule %s, which matches %s", old.Name, old.scope()).
 				hint("include those keys, or first run CODIS.COLOCATE DEL %s", old.Name)
 		}
-		replaced = append(replaced, FormerRule{old.Name, old.DB, old.Prefixes, old.Slot, old.Auto, old.Kind, old.Separator})
+		replaced = append(replaced, FormerRule{old.Name, old.DB, old.Prefixes, old.Slot, old.Auto, old.Kind, old.Separator, old.Base})
 	}
 	return replaced, nil
 }
@@ -137,6 +137,8 @@ func (r Rule) checkKind() *Error {
 	switch {
 	case (r.Kind == RuleObject) != (r.Separator != ""):
 		return refuse(CodeBadArg, "rule %s: a separator belongs to a rule for objects", r.Name)
+	case r.Base != "" && (r.Kind != RuleObject || len(r.Base) > MaxPrefixLength || !utf8.ValidString(r.Base) || strings.Contains(r.Base, "{")):
+		return refuse(CodeBadArg, "rule %s has the invalid base %.64q", r.Name, r.Base)
 	case !r.HasSlot() && r.Slot != 0:
 		return refuse(CodeBadArg, "rule %s of the kind %s cannot have a slot", r.Name, r.Kind)
 	case r.Kind == RuleObject && (len(r.Separator) != 1 || r.Separator[0] <= ' ' || r.Separator[0] > '~' || strings.ContainsAny(r.Separator, "{}")):

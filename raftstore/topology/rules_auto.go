@@ -29,7 +29,7 @@ type Automatic struct {
 	Family []string `json:"family,omitempty"`
 	// Obstacle says why there can be no automatic rule for the Family of a RuleExact, so that further such requests will fail.
 	Obstacle string `json:"obstacle,omitempty"`
-	// Splittable is set if the request was a transaction that a RuleSplit would also serve.
+	// Splittable is set if a RuleSplit would also serve the request.
 	Splittable bool `json:"splittable,omitempty"`
 }
 
@@ -68,9 +68,9 @@ func (s *State) Superseded(r Rule) (names []string) {
 	return names
 }
 
-// ServesTransactions reports whether an automatic rule was last needed by a transaction, and not by a script.
+// ServesTransactions reports whether an automatic rule was last needed by a transaction, RENAME or COPY, and not by a script.
 func (r Rule) ServesTransactions() bool {
-	return r.Auto != nil && r.Auto.Command == "EXEC" && !r.Auto.Undeclared
+	return r.Auto != nil && (r.Auto.Command == "EXEC" || r.Auto.Splittable) && !r.Auto.Undeclared
 }
 
 // maxExactEntries is the maximum number of entries for rules of the kind RuleExact in the history. They can be frequent.
@@ -99,6 +99,8 @@ func (s *State) accept(r Rule) {
 // since returns the format that the rule's own fields need.
 func (r Rule) since() Format {
 	switch {
+	case r.hasBase():
+		return RuleBaseFormat
 	case r.Kind != RulePin || r.Separator != "" || r.ExceptPairs != nil || r.Auto != nil && (r.Auto.Obstacle != "" || r.Auto.Splittable):
 		return RuleKindsFormat
 	case r.Auto != nil || slices.ContainsFunc(r.former(), func(f Rule) bool { return f.Auto != nil }),

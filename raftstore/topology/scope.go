@@ -39,8 +39,17 @@ func (p *Placement) Scope(dst Scope, db, slot int, keys [][]byte) Scope {
 	dst = p.appendResidents(dst, db, slot)
 	var last []byte
 	for i, key := range keys {
-		if tag := p.Tag(db, key); i == 0 || !bytes.Equal(tag, last) {
-			dst, last = p.appendTag(dst, db, slot, tag), tag
+		tag, e := p.ownTag(db, key)
+		if i > 0 && bytes.Equal(tag, last) {
+			continue
+		}
+		if dst, last = p.appendTag(dst, db, slot, tag), tag; e == nil {
+			continue
+		}
+		for _, prefix := range p.kin[e.rule.BaseOf(e.prefix)] {
+			if prefix != e.prefix {
+				dst = p.appendTag(dst, db, slot, append([]byte(prefix), tag[len(e.prefix):]...))
+			}
 		}
 	}
 	return dst

@@ -74,12 +74,13 @@ var (
 		newer:  [][]string{{"CODIS.CONFIG", "SET", "transactions", "batch"}, {"CODIS.COLOCATE", "ADD", "users", "PREFIX", "user:", "SEPARATOR", ":"}},
 		stored: []string{" running 64 ", " paused 4 ", " running 8 ", `"busy-after": "20s"`, "~shop:*", "bull:", `"journal-max-age": "12h"`},
 	}
+	format9 = &release{commit: "32ab132", format: 9, stored: append([]string{`"split"`, "cache:"}, format8.stored...)}
 )
 
 // forEachRelease runs a parallel subtest for each release.
 func forEachRelease(t *testing.T, test func(*testing.T, *release)) {
 	t.Parallel()
-	for _, r := range []*release{format4, format5, format6, format7, format8} {
+	for _, r := range []*release{format4, format5, format6, format7, format8, format9} {
 		t.Run(r.commit, func(t *testing.T) {
 			t.Parallel()
 			test(t, r)
