@@ -72,8 +72,9 @@ type Controller struct {
 	store tasks.Store
 	log   *slog.Logger
 
-	moved moved
-	yield yield
+	moved   moved
+	yield   yield
+	awaited awaited
 
 	mu       sync.Mutex
 	progress map[uint64]*jobProgress // by job

@@ -54,6 +54,19 @@ type observation struct {
 	maxSlots map[[2]int]int
 	// yielding is set while migrations of slots must start no batch.
 	yielding bool
+	// urgent holds the moves that clients are waiting for.
+	urgent map[taskKey]bool
+}
+
+// givesWay reports whether a move must leave its groups to an urgent one of its job. Until the job's first cutover, all moves give way.
+func (o observation) givesWay(s *topology.State, t taskKey) bool {
+	for u := range o.urgent {
+		competes := u.from == t.from || u.from == t.to || u.to == t.from || u.to == t.to || s.Jobs[t.job].Progress.SlotsDone == 0
+		if u.job == t.job && competes && o.failed[u] == 0 && !promoting(s, u.from, u.to) {
+			return !o.urgent[t]
+		}
+	}
+	return false
 }
 
 // These constants limit the size of a batch, and thus the work lost to a failure or leader change. Under a rate limit, a batch is
@@ -101,7 +114,7 @@ func plan(s *topology.State, o observation) []task {
 		limit = 1 // SAFETY C1
 	}
 	for _, t := range moves {
-		if busy.admits(t.taskKey, limit) {
+		if busy.admits(t.taskKey, limit) && !o.givesWay(s, t.taskKey) {
 			busy.add(t.taskKey)
 			tasks = append(tasks, t)
 		}

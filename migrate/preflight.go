@@ -110,7 +110,12 @@ func (c *Controller) PreflightRule(ctx context.Context, s *topology.State) (Repo
 }
 
 func (c *Controller) preflight(ctx context.Context, s *topology.State, pairs []pairMoves) (Report, error) {
-	report, err := c.checkPairs(ctx, s, pairs)
+	checked := pairs
+	if len(pairs) > 0 && pairs[0].job.Rule != "" && pairs[0].job.Options.Consent {
+		// Clients are waiting, and each batch checks its own pair. The first pairs of a rule for objects form a ring of all groups.
+		checked = pairs[:min(len(pairs), len(s.Groups))]
+	}
+	report, err := c.checkPairs(ctx, s, checked)
 	if err != nil {
 		return report, err
 	}

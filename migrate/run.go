@@ -57,6 +57,7 @@ func (r *run) start(ctx context.Context) {
 	defer r.mu.Unlock()
 	r.forget(state)
 	seen := observation{active: r.tasks.Active(), failed: r.failed, perSlot: r.perSlot, maxSlots: r.maxSlots, yielding: r.c.yield.current().Err() != nil}
+	seen.urgent = r.c.awaited.tasks(state)
 	planned := plan(state, seen)
 	r.c.explain(planned, seen, waits(state, seen, planned))
 	for _, t := range planned {
