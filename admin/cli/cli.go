@@ -5,6 +5,7 @@ package cli
 
 import (
 	"cmp"
+	"encoding/hex"
 	"errors"
 	"net/url"
 	"os"
@@ -235,6 +236,7 @@ func (v *verb) flags() (list []ucli.Flag) {
 				add(&ucli.StringSliceFlag{Name: name, Usage: "Set a group's weight as `GID=W`; repeat the flag or separate pairs with commas"})
 			case reflect.TypeFor[admin.Prefixes]():
 				add(&ucli.GenericFlag{Name: name, Usage: a.Doc, Value: new(repeated)})
+				add(&ucli.GenericFlag{Name: name + hexSuffix, Usage: "Give a prefix in hexadecimal, for example one with a zero byte; may be repeated", Value: new(repeated)})
 			case reflect.TypeFor[bool]():
 				if a.Tag.Get("flag") != "" {
 					add(&ucli.BoolFlag{Name: strings.ToLower(a.Keyword), Aliases: []string{name}, Usage: toCLISyntax(a.Doc)})
@@ -391,6 +393,17 @@ func (s *session) option(a admin.Arg, command []string) ([]string, error) {
 			command = append(command, user)
 		}
 		return append(command, password), err
+	case a.Type == reflect.TypeFor[admin.Prefixes]():
+		for _, prefix := range *s.c.Generic(name).(*repeated) {
+			command = append(command, a.Keyword, prefix)
+		}
+		for _, digits := range *s.c.Generic(name + hexSuffix).(*repeated) {
+			prefix, err := hex.DecodeString(digits)
+			if err != nil {
+				return nil, usagef("--%s takes pairs of hexadecimal digits, not %q", name+hexSuffix, digits)
+			}
+			command = append(command, a.Keyword, string(prefix))
+		}
 	case !s.c.IsSet(name):
 	case a.Type == reflect.TypeFor[bool]():
 		if s.c.Bool(name) {
@@ -404,10 +417,6 @@ func (s *session) option(a admin.Arg, command []string) ([]string, error) {
 				return nil, usagef("--%s takes GID=W, not %q", name, pair)
 			}
 			command = append(command, gid, weight)
-		}
-	case a.Type == reflect.TypeFor[admin.Prefixes]():
-		for _, prefix := range *s.c.Generic(name).(*repeated) {
-			command = append(command, a.Keyword, prefix)
 		}
 	default:
 		command = append(command, a.Keyword, s.c.String(name))

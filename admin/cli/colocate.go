@@ -11,6 +11,9 @@ import (
 	"codis/admin"
 )
 
+// hexSuffix names the flag that takes a prefix in hexadecimal. A process argument cannot contain a zero byte.
+const hexSuffix = "-hex"
+
 // repeated collects the values of a flag. Unlike ucli.StringSlice, it neither splits at commas nor trims spaces.
 type repeated []string
 

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/hex"
 	"reflect"
 	"slices"
 	"strings"
@@ -42,7 +43,12 @@ func CommandLine(command []string) string {
 		flags = append(flags, "--"+flagOf(op.Args[at]))
 		if op.Args[at].Type.Kind() != reflect.Bool && i+1 < len(args) { // a value is never a keyword
 			i++
-			flags = append(flags, args[i])
+			value := args[i]
+			if op.Args[at].Type == reflect.TypeFor[admin.Prefixes]() && strings.Contains(value, "\x00") {
+				flags[len(flags)-1] += hexSuffix
+				value = hex.EncodeToString([]byte(value))
+			}
+			flags = append(flags, value)
 		}
 	}
 	if slices.ContainsFunc(positional, isFlag) {
