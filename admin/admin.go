@@ -177,8 +177,9 @@ type Ops struct {
 	headroom headroom.Tracker
 	surveys  memorySurveys
 	// disks is nil unless TrackHeadroom is running.
-	disks atomic.Pointer[func() map[string]supervisor.Disk]
-	auto  autoRules
+	disks    atomic.Pointer[func() map[string]supervisor.Disk]
+	auto     autoRules
+	remedies remedyChecks
 	// skew is the latest result of WatchAutoRules.
 	skew atomic.Pointer[warning.Skew]
 }
@@ -189,6 +190,7 @@ func New(cfg Config) (*Ops, error) {
 		return nil, err
 	}
 	o := &Ops{cfg: cfg, log: cfg.Logger.With("component", "admin"), operations: Operations()}
+	o.remedies.wake, o.remedies.byCommand = make(chan struct{}, 1), map[string]remedyCheck{}
 	o.auto.turn, o.auto.refusals = make(chan struct{}, 1), map[string]autoRefusal{}
 	o.acks.pass = cfg.Store.Acked
 	return o, nil

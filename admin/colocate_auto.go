@@ -118,6 +118,11 @@ func (o *Ops) serveForwardedDemand(ctx context.Context, text []byte) []byte {
 func (o *Ops) serveDemand(parent context.Context, d affinity.Demand) error {
 	ctx, cancel := context.WithTimeout(parent, o.cfg.AttachTimeout/2)
 	defer cancel()
+	if mover, ok := o.cfg.Mover.(interface{ Expedite(int, []byte) func() }); ok && d.Eager {
+		for _, key := range d.Names {
+			defer mover.Expedite(key.DB, key.Name)()
+		}
+	}
 	for {
 		blockers, err := o.advance(ctx, d)
 		if err == nil && len(blockers) > 0 {
@@ -151,6 +156,9 @@ func (o *Ops) awaitProgress(ctx context.Context, jobs []topology.Job) error {
 // advance starts the next job for a demand. It returns the jobs to wait for before the next step, or none if the keys are in one slot.
 func (o *Ops) advance(ctx context.Context, d affinity.Demand) (blockers []topology.Job, _ error) {
 	if blockers = changingKeys(o.cfg.Store.State(), d); blockers != nil {
+		if hasArrived(o.cfg.Store.State(), d, blockers) {
+			return nil, nil
+		}
 		return blockers, nil
 	}
 	select {
@@ -180,6 +188,12 @@ func (o *Ops) advance(ctx context.Context, d affinity.Demand) (blockers []topolo
 		reasons.Add(err)
 	}
 	return nil, reasons.Err()
+}
+
+// hasArrived reports whether an Eager demand need not wait for the rest of the jobs, because a new rule for objects has gathered its keys.
+func hasArrived(s *topology.State, d affinity.Demand, jobs []topology.Job) bool {
+	r, _ := s.Rule(jobs[0].Rule)
+	return d.Eager && d.Names != nil && r.Kind == topology.RuleObject && affinity.Use{Keys: d.Names}.Slot(s.Placement()) != affinity.SeveralSlots
 }
 
 // changingKeys returns the rule jobs that may still change the slots of a demand's keys. It omits a job whose rule is already in effect,
@@ -217,7 +231,7 @@ func jobsInTheWay(s *topology.State, r topology.Rule) []topology.Job {
 // addAutomatic starts the job for a step, unless that exceeds a limit. It returns that job, or those that must finish first.
 func (o *Ops) addAutomatic(ctx context.Context, s *topology.State, step affinity.Step) ([]topology.Job, error) {
 	a, scans := &o.auto, step.Rule.Kind != topology.RuleExact
-	if limit := s.Settings.Int("colocate-max-jobs"); scans && a.recentJobs(s, time.Now()) >= limit {
+	if limit := step.Limit(s, "colocate-max-jobs"); scans && a.recentJobs(s, time.Now()) >= limit {
 		return nil, fmt.Errorf("the limit of %d jobs per hour is reached (colocate-max-jobs)", limit)
 	}
 	if blockers := jobsInTheWay(s, step.Rule); blockers != nil {

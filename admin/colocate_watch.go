@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"codis/admin/internal/warning"
@@ -40,9 +42,12 @@ type ruleWatch struct {
 }
 
 // WatchAutoRules runs on the leader until ctx is done. It measures the rules to report those that defeat sharding, deletes unused rules
-// for exact keys, and abandons automatic jobs that stay blocked.
+// for exact keys, checks the suggested rules, and abandons automatic jobs that stay blocked.
 func (o *Ops) WatchAutoRules(ctx context.Context) {
 	defer o.skew.Store(nil)
+	var checking sync.WaitGroup
+	defer checking.Wait()
+	checking.Go(func() { o.checkRemedies(ctx) })
 	w := &ruleWatch{Ops: o, unusedSince: map[string]time.Time{}}
 	for {
 		select {
@@ -108,8 +113,15 @@ func (w *ruleWatch) deleteUnused(ctx context.Context, s *topology.State, sizes r
 	}
 }
 
-// isRedundant reports whether other rules now place the keys of a rule for exact keys: prefix rules, or a rule for their object.
+// isRedundant reports whether other rules now serve the requests of a rule for exact keys: split rules, prefix rules, or a rule for
+// their object.
 func isRedundant(s *topology.State, r topology.Rule) bool {
+	if r.Auto.Splittable && len(r.Auto.Family) > 0 {
+		splits := (&topology.State{Rules: slices.DeleteFunc(slices.Clone(s.Rules), func(o topology.Rule) bool { return o.Kind != topology.RuleSplit })}).Placement()
+		if !slices.ContainsFunc(r.Auto.Family, func(p string) bool { return !splits.Splits(*r.DB, []byte(strings.TrimSuffix(p, topology.Exact))) }) {
+			return true
+		}
+	}
 	keys, without := r.Keys(), s.PlacementWithout(r)
 	all := func(test func(key []byte) bool) bool {
 		return !slices.ContainsFunc(keys, func(key string) bool { return !test([]byte(key)) })
@@ -117,7 +129,7 @@ func isRedundant(s *topology.State, r topology.Rule) bool {
 	return all(func(key []byte) bool {
 		_, by := without.Locate(*r.DB, key)
 		return by != nil && by.HasSlot() && !by.Partial()
-	}) || len(keys) > 1 && all(func(key []byte) bool {
+	}) || (len(keys) > 1 || without.InObject(*r.DB, []byte(keys[0]))) && all(func(key []byte) bool {
 		return without.Slot(*r.DB, key) == r.Slot && bytes.Equal(without.Tag(*r.DB, key), without.Tag(*r.DB, []byte(keys[0])))
 	})
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"codis/raftstore/topology"
@@ -17,7 +19,9 @@ import (
 const (
 	// refusalLifetime is how long a loop repeats a refusal instead of asking the leader again.
 	refusalLifetime = int64(time.Second)
-	maxRefusals     = 256
+	// batchRefusalLifetime replaces it for the leader's refusal of a batch, which should rarely wait in vain.
+	batchRefusalLifetime = int64(time.Minute)
+	maxRefusals          = 256
 	// maxRuleCalls bounds a loop's calls in flight. Further requests wait for any of them.
 	maxRuleCalls = 32
 )
@@ -55,6 +59,9 @@ type ruleRefusal struct {
 
 // demandKind identifies the demands that one rule may serve.
 func demandKind(d affinity.Demand) string {
+	if d.Batch {
+		return fmt.Sprint(d.Keys[0].DB, d.Objects[0].Prefix, d.Objects[0].Others, d.Reach == nil, d.Reach)
+	}
 	return fmt.Sprint(d.Family, d.Open, d.Script, d.ReadOnly, d.Reach == nil, d.Reach)
 }
 
@@ -81,12 +88,13 @@ func (c *colocator) resolve(s *session, cmd *command.Command, err error) error {
 	case !ok:
 		return err
 	case !c.l.r.automatic():
-		return c.l.locator.refuse(spans.use, spans.error)
+		return c.l.locator.refuse(s, cmd, spans.use, spans.error)
 	}
 	d := affinity.NewDemand(spans.use, s.origin(cmd))
 	d.Script = cmd.RunsScript() || s.txn.hasScript()
+	d.Eager = !d.Script && s.txn.watch == nil && cmd.Name != "watch" // the job's later cutovers would abort a WATCH
 	call, reason := c.request(d, spans.use)
-	switch {
+	switch c.count(s, d.Origin, spans.use, reason); {
 	case reason == nil:
 		return c.wait(s, call)
 	case errors.Is(reason, errRulePending):
@@ -94,6 +102,25 @@ func (c *colocator) resolve(s *session, cmd *command.Command, err error) error {
 	}
 	return c.explain(spans.error, spans.use, d, reason)
 }
+
+// count reports a request that needs a rule to the health check. refusal is nil if the request waits for the rule.
+func (c *colocator) count(s *session, origin affinity.Origin, use affinity.Use, refusal error) {
+	const maxNames = 8
+	names := []string{origin.Command}
+	if tx := s.txn.open; tx != nil {
+		names = []string{"MULTI"}
+		for _, queued := range tx.commands[:min(len(tx.commands), maxNames)] {
+			names = append(names, displayName(queued.cmd.Name))
+		}
+		names = slices.Compact(append(names, origin.Command))
+	}
+	if !errors.Is(refusal, errRulePending) {
+		c.l.r.affinities.Count(use, affinity.Traffic{Commands: strings.Join(names, " "), Client: origin.Client, Refused: refusal != nil}, time.Now())
+	}
+}
+
+// CrossSlotTraffic returns the kinds of requests that currently wait for co-location rules on this node, or are refused.
+func (r *Router) CrossSlotTraffic() []affinity.Traffic { return r.affinities.Traffic(time.Now()) }
 
 // explain records a use that gets no automatic rule, and extends its refusal with the reason and the remedy.
 func (c *colocator) explain(refusal error, use affinity.Use, d affinity.Demand, reason error) error {
@@ -122,7 +149,7 @@ func (c *colocator) request(d affinity.Demand, use affinity.Use) (_ *ruleCall, r
 		return call, nil
 	}
 	if reason := l.r.affinities.Check(&d, l.table.Epoch, l.table.Placement); reason != nil {
-		return nil, c.refuse(id, reason)
+		return nil, c.refuse(id, reason, refusalLifetime)
 	}
 	for _, call := range c.calls {
 		if len(c.calls) >= maxRuleCalls {
@@ -139,12 +166,14 @@ func (c *colocator) request(d affinity.Demand, use affinity.Use) (_ *ruleCall, r
 		l.r.adoptNewest(ctx)
 		l.post(func() {
 			switch delete(c.calls, kind); {
+			case err != nil && d.Batch:
+				_ = c.refuse(kind, err, batchRefusalLifetime)
 			case errors.Is(err, context.DeadlineExceeded):
-				_ = c.refuse(kind, errRulePending)
+				_ = c.refuse(kind, errRulePending, refusalLifetime)
 			case err != nil && call.script != "": // the script may have finished, so record the refusal even if no request waits
-				_ = c.explain(errCrossSlot, use, d, c.refuse(id, err))
+				_ = c.explain(errCrossSlot, use, d, c.refuse(id, err, refusalLifetime))
 			case err != nil:
-				_ = c.refuse(id, err)
+				_ = c.refuse(id, err, refusalLifetime)
 			}
 			for _, resume := range call.waiting {
 				resume()
@@ -155,11 +184,11 @@ func (c *colocator) request(d affinity.Demand, use affinity.Use) (_ *ruleCall, r
 }
 
 // refuse remembers the reason for a refusal, and returns it.
-func (c *colocator) refuse(key string, reason error) error {
+func (c *colocator) refuse(key string, reason error, lifetime int64) error {
 	if c.refusals == nil || len(c.refusals) >= maxRefusals {
 		c.refusals = map[string]ruleRefusal{}
 	}
-	c.refusals[key] = ruleRefusal{reason, c.l.now + refusalLifetime, c.l.table.Placement}
+	c.refusals[key] = ruleRefusal{reason, c.l.now + lifetime, c.l.table.Placement}
 	return reason
 }
 

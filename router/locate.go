@@ -81,7 +81,7 @@ func (lc *locator) admit(s *session, r *affinity.Request) (int, error) {
 	} else if to, at := r.Cmd.Destination(r.Args); at > 0 && to >= lc.l.table.Databases && !lc.l.table.OneGroup {
 		return slot, errNoDatabase
 	}
-	return slot, lc.span(s, affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(make([]affinity.Key, 0, 16))}, cmp.Or(refusal, errCrossSlot))
+	return slot, lc.span(s, r.Cmd, affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(make([]affinity.Key, 0, 16))}, cmp.Or(refusal, errCrossSlot))
 }
 
 // admitRuled records whether a request depends on co-location rules. Scripts under a database rule are not sampled, so they are
@@ -98,19 +98,24 @@ func (lc *locator) admitRuled(r *affinity.Request, slot int) {
 
 // span handles a cross-slot use of keys. It returns nil if one group owns all slots, a *crossSlot if the leader can add a rule, and
 // otherwise the refusal with a suggested fix.
-func (lc *locator) span(s *session, use affinity.Use, refusal error) error {
+func (lc *locator) span(s *session, cmd *command.Command, use affinity.Use, refusal error) error {
 	switch {
 	case lc.l.table.OneGroup:
 		lc.l.r.affinities.ObserveWithin(use, s.login.account)
 		return nil
 	case lc.l.r.automatic():
-		return &crossSlot{refusal, affinity.Use{Kind: topology.AffinityCommand, Keys: slices.Clone(use.Keys)}}
+		kind := topology.AffinityCommand
+		if (cmd.Name == "rename" || cmd.Name == "copy") && s.txn.open == nil && !lc.l.table.Limits.SplitTransactions {
+			kind = topology.AffinityTransaction // a RuleSplit would serve it
+		}
+		return &crossSlot{refusal, affinity.Use{Kind: kind, Keys: slices.Clone(use.Keys)}}
 	}
-	return lc.refuse(use, refusal)
+	return lc.refuse(s, cmd, use, refusal)
 }
 
 // refuse records a cross-slot use of keys, and returns the refusal with a suggested fix.
-func (lc *locator) refuse(use affinity.Use, refusal error) error {
+func (lc *locator) refuse(s *session, cmd *command.Command, use affinity.Use, refusal error) error {
+	lc.l.colocator.count(s, s.origin(cmd), use, refusal)
 	lc.l.r.affinities.Observe(use)
 	return lc.advise(use, refusal)
 }

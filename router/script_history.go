@@ -210,10 +210,12 @@ func (c *colocator) conclude(s *session, origin affinity.Origin, run *affinity.S
 	d := affinity.NewDemand(use, origin)
 	switch call, reason := c.request(d, use); {
 	case reason == nil, errors.Is(reason, affinity.ErrPlaced): // in the second case, it has got its rule meanwhile
+		c.count(s, origin, use, nil)
 		return call, nil
 	case errors.Is(reason, errRulePending):
 		return nil, reason
 	default:
+		c.count(s, origin, use, reason)
 		return nil, c.explain(strayError(use), use, d, reason)
 	}
 }

@@ -300,7 +300,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 		return true
 	case tx.separated != nil:
 		return t.awaitRule(s, cmd)
-	case !t.awaitNodeReplies(s):
+	case tx.split && t.awaitsObjectRule(s, cmd), !t.awaitNodeReplies(s):
 		return false
 	case tx.split:
 		return t.execSplit(s, cmd)

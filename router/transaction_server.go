@@ -45,7 +45,7 @@ func (lc *locator) locateDatabase(s *session, r *affinity.Request) (int, error) 
 		lc.recordRuled(use)
 		return slot, nil
 	}
-	return everySlot, lc.span(s, use, errWholeDatabaseIn(r.Cmd))
+	return everySlot, lc.span(s, r.Cmd, use, errWholeDatabaseIn(r.Cmd))
 }
 
 func errWholeDatabaseIn(cmd *command.Command) error {

@@ -41,7 +41,7 @@ func (t *txState) place(s *session, r *affinity.Request) (int, error) {
 	case !splits:
 		observed := t.observe(refusalContext)
 		observed.Add(r)
-		return 0, l.locator.refuse(observed.Use(), errCrossSlot)
+		return 0, l.locator.refuse(s, r.Cmd, observed.Use(), errCrossSlot)
 	case slot == everySlot:
 		tx.split, tx.slot = true, l.table.Placement.Slot(r.DB, r.Args[r.Keys[0]])
 	default:
@@ -57,6 +57,24 @@ func (t *txState) maySplit(s *session) bool {
 		return false
 	}
 	return use.Kind == topology.AffinityBatch && table.Limits.SplitBatches || use.Splits(table.Placement)
+}
+
+// awaitsObjectRule pauses the session and returns true if a batch writes one object, and can get a rule that makes it atomic.
+func (t *txState) awaitsObjectRule(s *session, cmd *command.Command) bool {
+	l, tx := s.l, t.open
+	if !tx.splits || !l.r.automatic() {
+		return false
+	}
+	observed := t.observe(len(tx.commands))
+	if observed.Use().Splits(l.table.Placement) {
+		return false
+	}
+	d, ok := observed.BatchDemand(func() affinity.Origin { return s.origin(cmd) })
+	if !ok {
+		return false
+	}
+	call, refusal := l.colocator.request(d, observed.Use())
+	return refusal == nil && l.colocator.wait(s, call) == nil
 }
 
 // awaitRule handles EXEC for a transaction whose keys are in several slots. It waits for one rule for all of them, or discards the

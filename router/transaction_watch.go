@@ -96,7 +96,7 @@ func (t *txState) watchKeys(s *session, cmd *command.Command, args [][]byte, fra
 	}
 	if watched := t.watchedSlot(l); err == nil && watched != noSlot {
 		if slot = affinity.Join(watched, slot); slot == everySlot {
-			err = l.locator.span(s, affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(t.watch.watched())}, errCrossSlot)
+			err = l.locator.span(s, cmd, affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(t.watch.watched())}, errCrossSlot)
 		}
 	}
 	if err != nil {

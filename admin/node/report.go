@@ -97,6 +97,9 @@ func (n *Node) report() []byte {
 func (n *Node) problems() admin.NodeReport {
 	r := admin.NodeReport{TLSError: n.tlsError(), ReloadError: n.reloadError(), Outdated: n.outdatedOptions()}
 	if proxy := n.proxy(); proxy != nil {
+		if p, ok := proxy.(interface{ CrossSlotTraffic() []affinity.Traffic }); ok { // Proxy is a released interface
+			r.CrossSlot = p.CrossSlotTraffic()
+		}
 		if limit, files, rejecting := proxy.ClientLimit(); rejecting {
 			r.Clients = &warning.ClientLimit{Max: limit, Files: files}
 		}

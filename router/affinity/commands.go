@@ -45,6 +45,23 @@ func (s Suggestion) addPrefixes(others []Suggestion, taken map[string]bool) (com
 	return [][]string{add}
 }
 
+// Pin returns the RulePin that the suggestion's command adds, if it adds one.
+func (s Suggestion) Pin() (rule topology.Rule, ok bool) {
+	if !s.needed || len(s.Args) != 1 {
+		return rule, false
+	}
+	rule.Name = s.Args[0][2]
+	for option := range slices.Chunk(s.Args[0][3:], 2) {
+		switch option[0] {
+		case "DB":
+			rule.DB = &s.keys[0].DB
+		case "PREFIX":
+			rule.Prefixes = append(rule.Prefixes, option[1])
+		}
+	}
+	return rule, true
+}
+
 // objectSuggestion returns the rule for an entry with a Separator.
 func objectSuggestion(a topology.Affinity, taken map[string]bool) Suggestion {
 	s := Suggestion{keys: a.Keys, Scripts: a.Scripts, Reason: describe(a.Keys) + " with the same ID are used together across slots"}

@@ -17,13 +17,19 @@ type Demand struct {
 	Names []Key `json:"names,omitempty"`
 	// Objects lists the objects that all keys belong to, the outermost first.
 	Objects []Object `json:"objects,omitempty"`
+	// Compound, if not nil, is an object with several prefixes. It is not in Objects, where an older leader would ignore Object.Others.
+	Compound *Object `json:"compound,omitempty"`
+	// Batch is set for a batch, which gets a rule only for its object, and is otherwise split.
+	Batch bool `json:"batch,omitempty"`
+	// Eager is set if the request can run once its Names have one slot, while the job still moves other keys.
+	Eager bool `json:"eager,omitempty"`
 	// Open is set if a rule for Keys is not enough, because the request has more keys, or undeclared ones.
 	Open bool `json:"open,omitempty"`
 	// Script is set for a script, which is likely to use undeclared keys of the same family.
 	Script bool `json:"script,omitempty"`
 	// Undeclared is set if the script is known to use undeclared keys.
 	Undeclared bool `json:"undeclared,omitempty"`
-	// Splittable is set for a transaction that could run separately on each group.
+	// Splittable is set for a request that could run separately on each group.
 	Splittable bool `json:"splittable,omitempty"`
 	// Shape is ignored.
 	//
@@ -92,8 +98,8 @@ func (r Reach) clip(prefixes []topology.KeyPrefix) (within []topology.KeyPrefix)
 // NewDemand returns the demand for a use. It does not retain the key names.
 func NewDemand(u Use, origin Origin) Demand {
 	undeclared := u.Kind == topology.AffinityScript
-	d := Demand{Origin: origin, Family: familyOfKeys(u), Names: namesOfKeys(u.Keys), Objects: objectsOf(u.Keys), Open: undeclared, Undeclared: undeclared,
-		Splittable: u.Kind == topology.AffinityTransaction || u.Kind == topology.AffinityBatch}
+	d := Demand{Origin: origin, Family: familyOfKeys(u), Names: namesOfKeys(u.Keys), Objects: objectsOf(u.Keys), Compound: compoundOf(u.Keys),
+		Open: undeclared, Undeclared: undeclared, Splittable: u.Kind == topology.AffinityTransaction || u.Kind == topology.AffinityBatch}
 	for _, key := range u.Keys {
 		tag := topology.HashTag(key.Name)
 		p := topology.KeyPrefix{DB: key.DB, Prefix: ruleText(tag)}
@@ -112,6 +118,20 @@ func NewDemand(u Use, origin Origin) Demand {
 	}
 	d.Keys = minimal(d.Keys)
 	return d
+}
+
+// BatchDemand returns the demand for a batch. ok is false unless the batch writes the parts of one object. It calls origin only then.
+func (t *Transaction) BatchDemand(origin func() Origin) (d Demand, ok bool) {
+	if !t.caches {
+		return d, false
+	}
+	o := batchObjectOf(t.keys)
+	if o == nil {
+		return d, false
+	}
+	d = NewDemand(t.Use(), origin())
+	d.Objects, d.Compound, d.Batch, d.Eager = []Object{*o}, nil, true, true
+	return d, d.Names != nil
 }
 
 // namesOfKeys returns the value of Demand.Names.

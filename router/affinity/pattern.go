@@ -14,7 +14,7 @@ import (
 // ruleText returns the longest prefix of a name that a rule can contain. Unlike printable, it includes control characters.
 func ruleText(name []byte) string {
 	text := string(name[:min(len(name), maxPrefixBytes)])
-	if end := strings.IndexAny(text, "\x00{"+string(utf8.RuneError)); end >= 0 {
+	if end := strings.IndexAny(text, "{"+string(utf8.RuneError)); end >= 0 {
 		return text[:end]
 	}
 	return text
@@ -63,108 +63,6 @@ func familyOfKeys(u Use) []topology.KeyPrefix {
 // widenSiblings replaces many similar prefixes with their parent, until there are at most maxPrefixes.
 func widenSiblings(prefixes []topology.KeyPrefix) []topology.KeyPrefix {
 	return Record(nil).Merge(Record{{Keys: minimal(prefixes)}})[0].Keys
-}
-
-// Object describes how the keys of a request belong to one object: each starts with Prefix and ID, and then ends or continues with Separator.
-type Object struct {
-	Prefix    string `json:"prefix"`
-	ID        string `json:"id"`
-	Separator string `json:"separator"`
-	// Evidence is the number of other objects that must have had a rule before the prefix gets one. It guards against a part of the
-	// name that never varies, such as a version number, which would put all keys in one slot.
-	Evidence int `json:"evidence"`
-}
-
-// The values of Object.Evidence for an object that is identified by the last ID that its keys share, by an earlier ID, or by a plain
-// name. The innermost object needs no evidence if its prefix and ID are themselves one of the keys, such as user:7.
-const (
-	innerIDEvidence = 1
-	outerIDEvidence = 2
-	nameEvidence    = 3
-)
-
-// objectsOf returns the objects that all keys belong to, the outermost first.
-func objectsOf(keys []Key) []Object {
-	var names []string
-	for _, key := range keys {
-		if key.DB != keys[0].DB {
-			return nil
-		}
-		names = append(names, string(topology.HashTag(key.Name)))
-	}
-	shortest, last := slices.Min(names), slices.Max(names)
-	common := ruleText([]byte(shortest))
-	for !strings.HasPrefix(last, common) {
-		common = common[:len(common)-1]
-	}
-	objects := objectsBy(":", common, names)
-	for end := min(len(common), len(last)-1); objects == nil && end > 0; end-- {
-		if c := last[end]; isDelimiter(rune(c)) && c > ' ' && c <= '~' && c != '{' && c != '}' {
-			objects = objectsBy(last[end:end+1], common, names)
-		}
-	}
-	return objects
-}
-
-// objectsBy implements objectsOf for one separator. common is a prefix of all names.
-func objectsBy(separator, common string, names []string) (objects []Object) {
-	var named *Object
-	for start, end := 0, 0; start < len(common); start = end + 1 {
-		field, _, _ := strings.Cut(common[start:], separator)
-		end = start + len(field)
-		if slices.ContainsFunc(names, func(name string) bool { return len(name) > end && name[end] != separator[0] }) {
-			break
-		}
-		head := stem(field)
-		o := Object{Prefix: common[:start] + head, ID: field[len(head):], Separator: separator, Evidence: outerIDEvidence}
-		switch {
-		case o.ID == "" && start > 0 && field != "":
-			named = &Object{Prefix: common[:start], ID: field, Separator: separator, Evidence: nameEvidence}
-		case o.ID != "" && o.Prefix != "":
-			objects = append(objects, o)
-		}
-		if len(o.ID) >= 8 && strings.Trim(o.ID, digits) != "" { // a longer prefix would be unique to this object
-			break
-		}
-	}
-	if len(objects) == 0 {
-		if named == nil || slices.ContainsFunc(names, func(name string) bool { return stem(name) != name }) {
-			return nil
-		}
-		return []Object{*named}
-	}
-	inner := &objects[len(objects)-1]
-	if inner.Evidence = innerIDEvidence; slices.Contains(names, inner.Prefix+inner.ID) {
-		inner.Evidence = 0
-	}
-	return objects
-}
-
-// idOf returns the ID of the object that a name belongs to, if it has the prefix.
-func idOf[T string | []byte](name T, prefix, separator string) (id T, ok bool) {
-	if len(name) < len(prefix) || string(name[:len(prefix)]) != prefix {
-		return id, false
-	}
-	end := len(prefix)
-	for end < len(name) && name[end] != separator[0] {
-		end++
-	}
-	return name[len(prefix):end], true
-}
-
-// isOther reports whether all entries of a rule belong to one object that has the same prefix, but another ID.
-func (o Object) isOther(r topology.Rule) bool {
-	var first string
-	for i, literal := range r.Literals() {
-		id, ok := idOf(strings.TrimSuffix(literal, topology.Exact), o.Prefix, o.Separator)
-		if i == 0 {
-			first = id
-		}
-		if !ok || id != first {
-			return false
-		}
-	}
-	return first != "" && first != o.ID
 }
 
 // variation splits a name at a position into the segment that may vary, and the rest. isID is set if that segment looks generated.

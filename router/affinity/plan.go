@@ -15,6 +15,8 @@ const (
 	narrowRequests = 2
 	// manyAlike replaces narrowRequests for keys that differ in a name, because these may be a few unrelated keys.
 	manyAlike = 8
+	// maxFamilyKeys is the part of topology.MaxExactKeys that one kind of request may use.
+	maxFamilyKeys = topology.MaxExactKeys / 5
 )
 
 var (
@@ -31,8 +33,18 @@ type Step struct {
 	Pinned bool
 	// Homes lists the slots that the rule should have, if one of them has room, because related keys are there.
 	Homes []int
-	// Wider, if not nil, is the rule that a RuleExact's family will need if the traffic repeats.
+	// Optional is set if the request also works without the rule.
+	Optional bool
+	// Wider, if not nil, is the rule that a narrow rule's family will need if the traffic repeats.
 	Wider *Option
+}
+
+// Limit returns the part of a setting that applies to the step. Optional steps leave half to the requests that would fail without a rule.
+func (s Step) Limit(state *topology.State, setting string) int {
+	if s.Optional {
+		return state.Settings.Int(setting) / 2
+	}
+	return state.Settings.Int(setting)
 }
 
 // Option is a step, or the reason why the state rules it out.
@@ -83,12 +95,21 @@ type planning struct {
 	// unchecked is set for a script whose undeclared keys can go unnoticed, because script-keys is not check. Such a script needs a wide
 	// prefix rule, which is not deleted automatically as a rule for exact keys is.
 	unchecked bool
+	// reunion is set if the keys share a tag or an object, and only a RuleExact has separated them.
+	reunion bool
 }
 
 func newPlanning(s *topology.State, p *topology.Placement, d Demand) planning {
-	pl := planning{d, s, p, (d.Script || d.Undeclared) && s.Setting("script-keys") != "check"}
-	if pl.unchecked {
+	pl := planning{d, s, p, (d.Script || d.Undeclared) && s.Setting("script-keys") != "check", len(d.Names) > 1 && Use{Keys: d.Names}.HasOneTag(p)}
+	switch {
+	case pl.unchecked:
 		pl.Family = d.generous()
+	case d.Compound == nil || s.Format < topology.RuleBaseFormat:
+	case !d.Undeclared:
+		pl.Objects = append(slices.Clip(d.Objects), *d.Compound)
+	case d.Compound.Evidence == innerIDEvidence: // each rule for exact keys could cost the script a failed call
+		pl.Objects = append(slices.Clip(d.Objects), *d.Compound)
+		pl.Objects[len(d.Objects)].Evidence = 0
 	}
 	return pl
 }
@@ -108,20 +129,40 @@ func Options(s *topology.State, p *topology.Placement, d Demand) (options []Opti
 			options = append(options, *o)
 		}
 	}
-	add(pl.objectOption())
+	if d.Batch {
+		add(pl.batchOption())
+		return options
+	}
+	object := pl.objectOption()
+	joinsExact := object != nil && pl.isOverridden(topology.RuleExact) // these keys need another RuleExact in any case
+	if !joinsExact {
+		add(object)
+	}
 	family, repeated := pl.family()
 	exact := pl.exactOption(family)
+	varies := slices.ContainsFunc(family, func(p topology.KeyPrefix) bool { return !isExact(p.Prefix) })
+	if exact != nil && varies && !pl.reunion && (len(pl.Objects) == 0 || repeated) {
+		exact.Wider = pl.prefixOption(family, family)
+	}
 	// urgent puts the prefix rule before the rule for exact keys, because the next request is likely to use other keys. An Open demand
 	// whose keys belong to one object still gets the narrow rule first: such rules are the Evidence that a RuleObject needs.
-	urgent := repeated || pl.unchecked || pl.Open && len(pl.Objects) == 0
+	urgent := repeated && !pl.reunion || pl.unchecked || pl.Open && len(pl.Objects) == 0
 	if hasDatabase(family) {
 		urgent = repeated && exact == nil
 	}
 	if urgent = urgent && len(pl.Reach.clip(family)) > 0; urgent {
 		add(pl.prefixOption(family, family))
 	}
-	if add(exact); exact == nil && pl.mayBeNarrow() {
-		add(pl.prefixOption(d.Keys, family))
+	// Each pin of single objects takes a scan, so repeated requests would use up the jobs that other applications need.
+	if add(exact); exact == nil && pl.mayBeNarrow() && !(repeated && slices.ContainsFunc(pl.Names, pl.inObject)) {
+		narrow := pl.prefixOption(d.Keys, family)
+		if repeated {
+			narrow.Wider = pl.prefixOption(family, family)
+		}
+		add(narrow)
+	}
+	if joinsExact { // it turns the demand into a reunion
+		add(object)
 	}
 	if hasDatabase(family) && !hasDatabase(pl.Family) { // only earlier requests have widened the family to the database
 		add(pl.prefixOption(pl.Family, pl.Family))
@@ -185,13 +226,13 @@ func (pl planning) family() (prefixes []topology.KeyPrefix, isRepeated bool) {
 	} else if isRepeated {
 		prefixes = append(prefixes, repeated...)
 	}
-	return minimal(prefixes), isRepeated
+	return pl.wholeObjects(prefixes), isRepeated
 }
 
 // newRule returns an automatic rule without prefixes.
 func (pl planning) newRule(kind topology.RuleKind, db int, family []topology.KeyPrefix) topology.Rule {
 	auto := &topology.Automatic{Command: pl.Command, Client: pl.Client, Requests: 1, Undeclared: pl.Undeclared,
-		Splittable: pl.Splittable && pl.state.Format >= topology.RuleKindsFormat}
+		Splittable: pl.Splittable && !pl.reunion && pl.state.Format >= topology.RuleKindsFormat}
 	for _, p := range family {
 		if p.DB == db {
 			auto.Family = append(auto.Family, p.Prefix)
@@ -208,7 +249,8 @@ func (d Demand) mayReplace(r topology.Rule) bool {
 }
 
 // checkLimits returns an error if an operator has declined the rule, or if adding it would exceed the limit on automatic rules or on
-// their prefixes. Rules for exact keys are counted separately from all others, and colocate-max-rules applies to each family of them.
+// their prefixes. Rules for exact keys are counted separately from all others, and colocate-max-rules and maxFamilyKeys apply to each
+// family of them. A reunion is exempt from these two, because another kind of request has made it necessary.
 func (pl planning) checkLimits(rule topology.Rule, replaced []topology.Rule) error {
 	for _, f := range pl.state.Declined {
 		if pl.declines(f.Rule(), rule) {
@@ -216,7 +258,7 @@ func (pl planning) checkLimits(rule topology.Rule, replaced []topology.Rule) err
 		}
 	}
 	isExactRule := rule.Kind == topology.RuleExact
-	rules, prefixes := 0, len(rule.Prefixes)
+	rules, prefixes, familyKeys := 0, len(rule.Prefixes), len(rule.Prefixes)
 	for _, r := range pl.state.Rules {
 		isReplaced := slices.ContainsFunc(replaced, func(old topology.Rule) bool { return old.Name == r.Name })
 		sharesPrefixLimit := r.Auto != nil && (r.Kind == topology.RuleExact) == isExactRule
@@ -224,13 +266,13 @@ func (pl planning) checkLimits(rule topology.Rule, replaced []topology.Rule) err
 			continue
 		}
 		prefixes += len(r.Prefixes)
-		sharesRuleLimit := !isExactRule || sameFamily(r, rule)
+		sharesRuleLimit := !isExactRule || !pl.reunion && sameFamily(r, rule)
 		if sharesRuleLimit {
-			rules++
+			rules, familyKeys = rules+1, familyKeys+len(r.Prefixes)
 		}
 	}
 	raisesRuleCount := len(replaced) == 0
-	tooManyRules := raisesRuleCount && rules >= pl.state.Settings.Int("colocate-max-rules")
+	tooManyRules := raisesRuleCount && rules >= Step{Optional: pl.Batch}.Limit(pl.state, "colocate-max-rules")
 	tooManyExactKeys := isExactRule && prefixes > topology.MaxExactKeys
 	tooManyPrefixes := !isExactRule && prefixes > topology.MaxPrefixes/2 // the other half is reserved for operators' rules
 	switch {
@@ -238,6 +280,8 @@ func (pl planning) checkLimits(rule topology.Rule, replaced []topology.Rule) err
 		return fmt.Errorf("%d such requests already have a rule for their exact keys (colocate-max-rules)", rules)
 	case tooManyRules:
 		return fmt.Errorf("there are already %d automatic rules (colocate-max-rules)", rules)
+	case isExactRule && !pl.reunion && familyKeys > maxFamilyKeys:
+		return fmt.Errorf("such requests may have rules for at most %d exact keys", maxFamilyKeys)
 	case tooManyExactKeys:
 		return fmt.Errorf("automatic rules may have at most %d exact keys", topology.MaxExactKeys)
 	case tooManyPrefixes:

@@ -7,58 +7,7 @@ import (
 	"codis/raftstore/topology"
 )
 
-// This file plans one rule of each kind. A method returns nil if that kind cannot serve the demand.
-
-// objectOption returns a RuleObject for the outermost of the demand's objects for which enough similar objects already have rules; see
-// Object.Evidence.
-func (pl planning) objectOption() *Option {
-	if len(pl.Objects) == 0 || pl.state.Format < topology.RuleKindsFormat || pl.hasRuleAboveObjects() {
-		return nil
-	}
-	for _, o := range pl.Objects {
-		rule := pl.newRule(topology.RuleObject, pl.Keys[0].DB, nil)
-		rule.Prefixes, rule.Separator = []string{o.Prefix}, o.Separator
-		var replaced []topology.Rule
-		possible := pl.Reach.includes(o.Prefix)
-		for _, r := range pl.state.Rules {
-			if r.Auto != nil && *r.DB == *rule.DB && o.isOther(r) {
-				o.Evidence--
-			}
-			if r.Kind == topology.RuleObject && r.Overlaps(rule) {
-				replaced, possible = append(replaced, r), possible && pl.mayReplace(r) && r.Separator == o.Separator && o.isInner(r)
-			}
-		}
-		if possible && (o.Evidence <= 0 || pl.unchecked && o.Evidence == innerIDEvidence) {
-			return &Option{Step{Rule: rule, Pinned: true}, pl.checkLimits(rule, replaced)}
-		}
-	}
-	return nil
-}
-
-// isInner reports whether the objects of a rule are parts of objects like o, so that a rule for o separates none of their keys.
-func (o Object) isInner(r topology.Rule) bool {
-	id, ok := idOf(r.Prefixes[0], o.Prefix, o.Separator)
-	return ok && len(o.Prefix)+len(id) < len(r.Prefixes[0])
-}
-
-// hasRuleAboveObjects reports whether a rule that takes precedence over one for objects places some of the demand's keys.
-func (pl planning) hasRuleAboveObjects() bool {
-	isRecorded := pl.Objects[0].ID == "" // its Keys stand for all objects
-	return !isRecorded && slices.ContainsFunc(pl.state.Rules, func(r topology.Rule) bool { return r.HasSlot() && overlap(pl.Keys, keysOf(r)) })
-}
-
-// hasObjectRule reports whether a rule for objects keeps the demand's keys together.
-func (pl planning) hasObjectRule() bool {
-	return len(pl.Objects) > 0 && !pl.hasRuleAboveObjects() && slices.ContainsFunc(pl.Objects, func(o Object) bool {
-		return hasObjectRule(pl.placement, topology.KeyPrefix{DB: pl.Keys[0].DB, Prefix: o.Prefix}, o.Separator)
-	})
-}
-
-// hasObjectRule reports whether a rule keeps together the keys of each object with the given prefix and separator.
-func hasObjectRule(p *topology.Placement, prefix topology.KeyPrefix, separator string) bool {
-	member := []byte(prefix.Prefix + "0" + separator)
-	return len(p.Tag(prefix.DB, member)) < len(member)
-}
+// This file plans the rules that have a slot. A method returns nil if that kind cannot serve the demand.
 
 // exactOption returns a RuleExact for the keys of one database that are not yet where the others are.
 func (pl planning) exactOption(family []topology.KeyPrefix) *Option {
@@ -75,7 +24,7 @@ func (pl planning) exactOption(family []topology.KeyPrefix) *Option {
 		slot, by := pl.placement.Locate(key.DB, key.Name)
 		entries := []string{topology.ExactKey(key.Name)}
 		switch hasRule := by != nil && by.HasSlot(); {
-		case isTagged(key), hasRule && slot == home, step.Rule.DB != nil && *step.Rule.DB != key.DB, slices.Contains(step.Rule.Prefixes, entries[0]):
+		case pl.isBound(key), hasRule && slot == home, step.Rule.DB != nil && *step.Rule.DB != key.DB, slices.Contains(step.Rule.Prefixes, entries[0]):
 			continue
 		case hasRule:
 			entries, replaced = by.Prefixes, append(replaced, *by)
@@ -91,27 +40,26 @@ func (pl planning) exactOption(family []topology.KeyPrefix) *Option {
 	if step.Pinned = pinned; pinned {
 		step.Rule.Slot = home
 	}
-	varies := slices.ContainsFunc(family, func(p topology.KeyPrefix) bool { return !isExact(p.Prefix) })
-	if varies && len(pl.Objects) == 0 {
-		step.Wider = pl.prefixOption(family, family)
-	}
 	return &Option{step, pl.checkLimits(step.Rule, replaced)}
 }
 
 func isTagged(k Key) bool { return len(topology.HashTag(k.Name)) < len(k.Name) }
 
+// isBound reports whether a RuleExact would separate a key from others with its hash tag or object.
+func (pl planning) isBound(k Key) bool { return isTagged(k) || !pl.reunion && pl.inObject(k) }
+
 // exactHome returns the slot that the demand's keys must go to, if pinned is set. ok is false if a RuleExact cannot put them in one slot.
 //
-// A key with a hash tag or a RulePin cannot move. Neither can a RuleExact that may have joined such a key, or two requests would move it
+// A key that isBound or has a RulePin cannot move. Neither can a RuleExact that may have joined such a key, or two requests would move it
 // back and forth. For the same reason, other exact rules always move to the lowest slot.
 func (pl planning) exactHome() (home int, pinned, ok bool) {
 	var fixed, movable []int
-	tagged := slices.ContainsFunc(pl.Names, isTagged)
+	bound := slices.ContainsFunc(pl.Names, pl.isBound)
 	for _, key := range pl.Names {
 		switch slot, by := pl.placement.Locate(key.DB, key.Name); {
-		case by != nil && by.Kind == topology.RuleExact && !tagged && pl.mayReplace(*by) && !pl.hasPin(slot):
+		case by != nil && by.Kind == topology.RuleExact && !bound && pl.mayReplace(*by) && !pl.hasPin(slot):
 			movable = append(movable, slot)
-		case isTagged(key), by != nil && by.HasSlot():
+		case pl.isBound(key), by != nil && by.HasSlot():
 			fixed = append(fixed, slot)
 		}
 	}
@@ -120,7 +68,7 @@ func (pl planning) exactHome() (home int, pinned, ok bool) {
 		return fixed[0], true, len(slices.Compact(fixed)) == 1
 	case len(movable) > 0:
 		return slices.Min(movable), true, true
-	case len(pl.Objects) > 0 && pl.Objects[len(pl.Objects)-1].Evidence == innerIDEvidence: // where a rule for objects would put them
+	case len(pl.Objects) > 0 && pl.Objects[len(pl.Objects)-1].Evidence != nameEvidence: // where a rule for objects would put them
 		inner := pl.Objects[len(pl.Objects)-1]
 		return topology.SlotOf([]byte(inner.Prefix + inner.ID)), true, true
 	}
@@ -139,7 +87,11 @@ func (pl planning) prefixOption(want, family []topology.KeyPrefix) *Option {
 			return &Option{Err: errBeyondReach}
 		}
 	}
-	if pl.ReadOnly && hasDatabase(want) {
+	whole := pl.wholeObjects(want)
+	if slices.ContainsFunc(whole, func(p topology.KeyPrefix) bool { return !covers(want, p.DB, p.Prefix) && !pl.Reach.includes(p.Prefix) }) {
+		return &Option{Err: errBeyondReach}
+	}
+	if want = whole; pl.ReadOnly && hasDatabase(want) {
 		return &Option{Err: errReadOnly}
 	}
 	var open []topology.KeyPrefix

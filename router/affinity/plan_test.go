@@ -67,7 +67,7 @@ func (p *planner) String() string {
 		if text == "" {
 			text = "*"
 		} else if r.Kind == topology.RuleObject {
-			bySlot[-1-len(bySlot)] = []string{text + "ID" + r.Separator}
+			bySlot[-1-len(bySlot)] = []string{text + "ID" + r.Separator + strings.TrimSuffix(" as "+r.Base, " as ")}
 			continue
 		} else if r.Kind == topology.RuleExact {
 			if !slices.ContainsFunc(r.Keys(), func(key string) bool {
@@ -126,7 +126,19 @@ func TestPlan(t *testing.T) {
 		{"the inner object of a tenant", "keys t:1:user:7 t:1:user:7:tags", "t:1:user:ID:"},
 		{"named objects", "keys u:ann:a u:ann:b, keys u:bob:a u:bob:b, keys u:eve:a u:eve:b, keys u:joe:a u:joe:b",
 			"=u:ann:a,u:ann:b | =u:bob:a,u:bob:b | =u:eve:a,u:eve:b | u:ID:"},
-		{"two objects of one rule", "keys u:1 u:1:a, keys u:1 u:2", "=u:1,u:2 | u:ID:"},
+		{"two objects of one rule", "keys u:1 u:1:a, keys u:1 u:2", "u:1: u:1{} u:2: u:2{} | u:ID:"},
+		{"several prefixes", "keys user:7 tags:7, keys user:8 tags:8", "=user:7,tags:7 | user: tags:ID: as user:"},
+		{"the shortest prefix is the base", "undeclared lock:page:7 page:7", "page: lock:page:ID: as page:"},
+		{"a prefix joins an object", "keys user:1 user:1:a, undeclared t:2 user:2", "t:ID: as user: | user:ID:"},
+		{"objects merge with all their prefixes", "undeclared a:1 b:1, undeclared c:1 d:1, undeclared a:2 d:2", "a: b:ID: as a: | c: d:ID: as a:"},
+		{"a pin takes all prefixes of an object", "undeclared a:1 b:1, undeclared a:2 a:3", "a: b: | a: b:ID: as a:"},
+		{"but none of another user", "undeclared a:1 b:1, user a:, keys a:2 a:3 !key patterns", "a: b:ID: as a:"},
+		{"an outer object does not separate prefixes", "undeclared t:1:a:5 t:1:b:5, keys t:2 t:2:x", "t:ID:"},
+		{"an object joins an earlier exact key", "limit 1, keys u:1:t u:2:t, keys u:1 u:1:t, keys u:2 u:2:t", "=u:1 + =u:1:t,u:2:t + =u:2 | u:ID:"},
+		{"without a scan if possible", "keys all web:1, keys web:1 web:1:work", "=all,web:1 + =web:1:work"},
+		{"batches of three objects", "batch d:1:a d:1:b, batch d:2:a d:2:b, batch d:3:a d:3:b", "=d:1:a,d:1:b | =d:2:a,d:2:b | d:ID:"},
+		{"batches of unlike keys", "batch d:1:a d:1:b, batch d:2:c d:2:d, batch d:2:a d:2:b, batch d:3:e d:3:f", "=d:1:a,d:1:b | =d:2:c,d:2:d | =d:3:e,d:3:f"},
+		{"batches leave half of the limit", "limit 2, batch a:1 a:1:x, batch b:1 b:1:x !colocate-max-rules, keys c:1 c:1:x", "a:ID: | c:ID:"},
 		{"a tag beyond the user's patterns is refused", "user t:, keys t:{x} t:{y} !key patterns, keys t:{t:x} t:{t:y}", "t:x{} t:y{}"},
 		{"a tag in the user's patterns is allowed", "user t:{x} {y}, keys t:{x}1 {y}2", "x{} y{}"},
 		{"a tag stands for its keys", "keys x{a}y {b}", "a{} b{}"},
@@ -177,7 +189,9 @@ func TestPlan(t *testing.T) {
 						use.Kind = topology.AffinityScript
 					}
 					d := NewDemand(use, origin)
-					d.Script = args[0] != "keys"
+					if d.Script = args[0] != "keys"; args[0] == "batch" {
+						d, _ = (&Transaction{keys: use.Keys, caches: true}).BatchDemand(func() Origin { return origin })
+					}
 					if err := p.serve(t, d); (err == nil) != (refusal == "") || err != nil && !strings.Contains(err.Error(), refusal) {
 						t.Fatalf("%s: got %v, want %q; the rules are %s", step, err, refusal, p)
 					}

@@ -21,6 +21,7 @@ type Recorder struct {
 	wake chan struct{}
 	*scriptChecks
 	repeats repeats
+	recent  recent
 }
 
 type view struct {
@@ -83,6 +84,10 @@ func (r *Recorder) ObserveWithin(u Use, user *acl.User) {
 	}
 	entry := u.entry()
 	if v.state.Format >= topology.RuleKindsFormat && u.Kind != topology.AffinityBatch && (u.Script == "" || v.state.Setting("script-keys") == "check") {
+		if o := compoundOf(u.Keys); o != nil && o.Evidence == innerIDEvidence && u.Kind != topology.AffinityScript && v.state.Format >= topology.RuleBaseFormat &&
+			v.state.Setting("transactions") != "split" {
+			return // its first requests on several groups get a RuleObject, whereas a recorded entry would pin the prefixes
+		}
 		var needed bool
 		if entry, needed = r.repeats.entry(u, entry); !needed {
 			return
@@ -125,7 +130,13 @@ var ErrPlaced = errors.New("no prefix rule can place these keys")
 // Check returns the reason why the leader would refuse the demand of a request that was routed at the given epoch, as far as the state shows.
 func (r *Recorder) Check(d *Demand, epoch uint64, p *topology.Placement) error {
 	s := r.view.Load().state
-	if _, changing := s.RuleJob(); changing || s.Epoch != epoch {
+	if d.Batch && s.Format < topology.RuleBaseFormat { // an older leader could pin its prefix
+		return ErrPlaced
+	}
+	if s.Epoch != epoch || slices.ContainsFunc(s.RuleJobs(), func(j topology.Job) bool {
+		rule, _ := s.Rule(j.Rule)
+		return !d.Batch || s.IsAutomatic(j) && rule.Partial() && d.Overlaps(rule)
+	}) {
 		return nil
 	}
 	step, err := Plan(s, p, *d)
@@ -142,6 +153,7 @@ func (r *Recorder) Unsaved() Record { return r.view.Load().unsaved }
 func (r *Recorder) Forget() {
 	r.forgetUnchecked()
 	r.repeats.forget()
+	r.recent.forget()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.publish(r.view.Load().state, nil)

@@ -35,6 +35,8 @@ type Suggestion struct {
 	replaces []string
 	// split is set if transactions on these keys are split across groups although they may need atomicity.
 	split bool
+	// foreseen is set if the requests get rules for exact keys until these are used up.
+	foreseen bool
 	// splittable holds the keys of the transactions that fail.
 	splittable []topology.KeyPrefix
 }
@@ -146,8 +148,9 @@ func (s *Suggestion) explain(state *topology.State, record Record, taken map[str
 	}
 	for _, r := range state.Rules {
 		if r.Auto != nil && r.Auto.Obstacle != "" && overlap(familyOf(r), s.keys) {
-			s.Reason += fmt.Sprintf(". Only %d such requests can get a rule for their exact keys, and further ones fail. There is no automatic rule for all of them, because %s",
+			s.Reason += fmt.Sprintf(". At most %d such requests can get a rule for their exact keys, and further ones fail. There is no automatic rule for all of them, because %s",
 				state.Settings.Int("colocate-max-rules"), r.Auto.Obstacle)
+			s.foreseen = true
 			break
 		}
 	}
@@ -177,7 +180,7 @@ func served(a topology.Affinity, p *topology.Placement) bool {
 	splits := !slices.ContainsFunc(a.Keys, func(k topology.KeyPrefix) bool {
 		return !p.Splits(k.DB, []byte(strings.TrimSuffix(k.Prefix, topology.Exact)))
 	})
-	return placed(a.Keys, p) || isTransaction && splits || a.Separator != "" && hasObjectRule(p, a.Keys[0], a.Separator)
+	return placed(a.Keys, p) || isTransaction && splits || a.Separator != "" && Object{Prefix: a.Keys[0].Prefix, Separator: a.Separator}.isRuled(p, a.Keys[0].DB)
 }
 
 // Need describes the recorded traffic that needs a rule, or returns "".

@@ -10,7 +10,7 @@ import (
 )
 
 // Transaction collects the keys of a transaction, and distinguishes a batch from a transaction that needs atomicity. A batch has
-// no WATCH, and either only reads, or only sets expiring strings, changes TTLs and deletes keys.
+// no WATCH, and only reads, sets expiring strings, changes TTLs and deletes keys.
 type Transaction struct {
 	keys []Key
 	// reads is set by a read-only command, and caches by one that sets a string, changes a TTL or deletes a key. other is set by WATCH
@@ -67,15 +67,15 @@ func isExpiryOption(arg []byte) bool {
 }
 
 // MayBeBatch reports whether the transaction is a batch, or would be one if its strings got a TTL.
-func (t *Transaction) MayBeBatch() bool { return !t.other && !(t.reads && t.caches) }
+func (t *Transaction) MayBeBatch() bool { return !t.other }
 
 // Use returns the transaction's keys and kind, for a Recorder or a Demand.
 func (t *Transaction) Use() Use {
 	return t.useAs(t.MayBeBatch() && (t.reads || t.caches) && len(t.permanent) == 0)
 }
 
-// UseIfSplit is like Use under the setting transactions split. It classifies more transactions as batches: also those that mix reads
-// with the writes of a batch, or that use MSET without a TTL.
+// UseIfSplit is like Use under the setting transactions split. It classifies more transactions as batches: also those that use
+// MSET without a TTL.
 func (t *Transaction) UseIfSplit() Use {
 	return t.useAs(!t.other && !slices.Contains(slices.Collect(maps.Values(t.permanent)), true))
 }

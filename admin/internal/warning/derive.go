@@ -8,6 +8,7 @@ import (
 	"codis/migrate/probe"
 	"codis/raftstore"
 	"codis/raftstore/topology"
+	"codis/router/affinity"
 )
 
 // Observation is the input from which warnings are derived.
@@ -42,6 +43,9 @@ type Observation struct {
 	Secrets Secrets
 	// Skew is the load of the automatic co-location rules. Only the leader has it.
 	Skew *Skew
+	// RuleFits returns why a suggested rule cannot be added, or "". known is false until the leader has checked it. It must not block,
+	// and may be nil.
+	RuleFits func(affinity.Suggestion) (obstacle string, known bool)
 	// Contents describes the data of the groups that lack memory, by ID. Only the leader has it.
 	Contents map[int]Contents
 	// Held is the pause duration of each batch, by epoch.

@@ -10,6 +10,7 @@ import (
 	"codis/admin/internal/journal"
 	"codis/admin/internal/operation"
 	"codis/migrate/probe"
+	"codis/router/affinity"
 	"codis/router/bytesize"
 )
 
@@ -20,6 +21,8 @@ type NodeReport struct {
 	ReloadError string `json:"reload_error,omitempty"`
 	// Outdated lists the options that hold a retired or old secret.
 	Outdated []string `json:"outdated,omitempty"`
+	// CrossSlot lists the requests that currently need co-location rules.
+	CrossSlot []affinity.Traffic `json:"cross_slot,omitempty"`
 	// Kept is the number of kept copies.
 	Kept    int            `json:"kept,omitempty"`
 	Journal journal.Status `json:"journal,omitzero"`

@@ -144,7 +144,7 @@ func TestOrdinaryTrafficKeepsAFullClusterSharded(t *testing.T) {
 		nodetest.WantError(u.t, u.addr, "CODIS.COLOCATE ADD cache-page PREFIX cache:page:", "EVAL", purge, "0", "cache:page:*")
 		u.want("EXISTS cache:page:1000 cache:page:1001 cache:page:1002 cache:page:1003", "4")
 	})
-	u.step("a rate limiter's rare branch", "pin", func(u inUse) {
+	u.step("a rate limiter's rare branch", "object", func(u inUse) {
 		const limiter = "if redis.call('incr', KEYS[1]) > 25 then redis.call('set', 'ban:' .. ARGV[1], 1) return 0 end return 1"
 		client, failures := nodetest.DialNode(u.t, u.addr), 0
 		for id := range 30 {
@@ -160,7 +160,7 @@ func TestOrdinaryTrafficKeepsAFullClusterSharded(t *testing.T) {
 		}
 	})
 	u.step("too large for a rule", "exact split", func(u inUse) {
-		const touch = "MULTI; APPEND cache:page:# x; INCR hits:#; EXEC"
+		const touch = "MULTI; APPEND cache:page:# x; INCR hits:1#; EXEC"
 		u.wantAll(1, touch)
 		problem := nodetest.AwaitWarning(u.t, u.addr, "script-keys", "hits:", "further ones fail") // the refused script has the same keys
 		u.want("CODIS.CONFIG SET colocate-max-rules 1")
@@ -173,7 +173,7 @@ func TestOrdinaryTrafficKeepsAFullClusterSharded(t *testing.T) {
 		u.want(strings.Join(offered[0], " ")+" DRYRUN", "keys")
 		u.apply(offered[1])
 		u.wantAll(200, touch)
-		u.want("MULTI; APPEND cache:page:1 x; INCR session:1; EXEC; MULTI; APPEND cache:page:2 x; INCR session:2; EXEC", "CROSSSLOT")
+		u.want("MULTI; APPEND cache:page:1 x; INCR session:11; EXEC; MULTI; APPEND cache:page:2 x; INCR session:12; EXEC", "CROSSSLOT")
 	})
 	memory, err := u.Memory(t.Context())
 	if nodetest.Must(t, err); slices.Max(memory)*100 > (memory[0]+memory[1]+memory[2])/3*125 {
@@ -189,6 +189,6 @@ func TestRulesInAFullCache(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartInUse(t, inuse.Options{Evict: "volatile-lru", MaxMemory: 16 << 20})
 	u := inUse{auto{t: t, addr: c.Addr}, c.Cluster}
-	u.step("RENAME", "exact pin", func(u inUse) { u.wantAll(20, "SET tmp:# 1; RENAME tmp:# done:#") })
+	u.step("RENAME", "exact pin", func(u inUse) { u.wantAll(20, "SET tmp:# 1; RENAME tmp:# done:1#") })
 	u.step("an object", "object", func(u inUse) { u.wantAll(20, "MULTI; HSET order:# f v; SADD order:#:tags a; EXEC") })
 }
