@@ -104,8 +104,8 @@ func (lc *locator) span(s *session, cmd *command.Command, use affinity.Use, refu
 		lc.l.r.affinities.ObserveWithin(use, s.login.account)
 		return nil
 	case lc.l.r.automatic():
-		kind := topology.AffinityCommand
-		if (cmd.Name == "rename" || cmd.Name == "copy") && s.txn.open == nil && !lc.l.table.Limits.SplitTransactions {
+		kind, isTransfer := topology.AffinityCommand, cmd.Name == "rename" || cmd.Name == "renamenx" || cmd.Name == "copy"
+		if isTransfer && use.Keys[0].DB == use.Keys[1].DB && s.txn.open == nil && !lc.l.table.Limits.SplitTransactions {
 			kind = topology.AffinityTransaction // a RuleSplit would serve it
 		}
 		return &crossSlot{refusal, affinity.Use{Kind: kind, Keys: slices.Clone(use.Keys)}}

@@ -26,13 +26,13 @@ var everyKind = []topology.Rule{
 	{Name: "exact", DB: new(0), Kind: topology.RuleExact, Prefixes: []string{topology.ExactKey([]byte("e1")), topology.ExactKey([]byte("user:1:x"))}, Slot: 3},
 	jobsRule,
 	{Name: "one", DB: new(1), Slot: 500},
-	{Name: "users", DB: new(0), Kind: topology.RuleObject, Prefixes: []string{"user:"}, Separator: ":"},
+	{Name: "users", DB: new(0), Kind: topology.RuleObject, Prefixes: []string{"user:", "tags:"}, Separator: ":", Base: "user:"},
 }
 
 // The keys of each family share a slot. The foreign keys only resemble them.
 var (
-	keyFamilies = [][]string{{"a", "{a}x", "x{a}"}, {"{a}x", "{a}1", "a"}, {"q:1", "q:2", "x{q:3}"}, {"user:1", "user:1:y", "{user:1}z"}, {"e1", "user:1:x"}, {"123456789012345"}}
-	foreignKeys = []string{"b", "user:2", "user:10", "{e1}", "17", "{errors}:{a}x", "q:2{b}", "user:1:{b}", "{}a", "123456789012346"}
+	keyFamilies = [][]string{{"a", "{a}x", "x{a}"}, {"{a}x", "{a}1", "a"}, {"q:1", "q:2", "x{q:3}"}, {"user:1", "user:1:y", "{user:1}z", "tags:1"}, {"e1", "user:1:x"}, {"123456789012345"}}
+	foreignKeys = []string{"b", "user:2", "user:10", "tags:10", "{e1}", "17", "{errors}:{a}x", "q:2{b}", "user:1:{b}", "{}a", "123456789012346"}
 )
 
 // scriptGenerator writes one script.

@@ -24,6 +24,16 @@ var ruleless = []string{
 	"MULTI; SETEX app:1:page:# 900 a; SETEX app:1:page:@ 900 b; EXEC; DEL app:1:page:# app:1:page:@",
 	"MULTI; SETEX app:v2:home 900 #; SETEX app:v2:about 900 #; EXEC",
 	"MULTI; EXISTS user:#; TTL likes:#; EXEC",
+	"SADD follows:# 1 2; SADD follows:@ 2 3; SINTER follows:# follows:@; SUNIONSTORE both:# follows:# follows:@; DEL both:# follows:@",
+	"ZADD day:# 1 a; ZADD day:@ 2 a; ZUNION 2 day:# day:@ WITHSCORES; ZINTERSTORE week:# 2 day:# day:@; DEL day:# day:@ week:#",
+	"PFADD seen:# a b; PFADD seen:@ b c; PFCOUNT seen:# seen:@; DEL seen:# seen:@",
+	"XADD room:# 1 m #; XREAD BLOCK 1000 STREAMS room:@ room:# 0 0; DEL room:#",
+}
+
+// newer holds further such habits, by the command that only some servers have.
+var newer = map[string]string{
+	"MSETEX":    "MSETEX 2 token:# a token:@ b EX 900; DEL token:# token:@",
+	"JSON.MGET": "JSON.SET item:# $ #; JSON.MGET item:# item:@ $; DEL item:#",
 }
 
 // objects lists the habits that need a rule for objects.
@@ -41,6 +51,12 @@ func TestHabitsNeedNoAdminCommand(t *testing.T) {
 		t.Run(start, func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, 3, maxMemory)
+			ruleless := slices.Clip(ruleless)
+			for name, habit := range newer {
+				if len(nodetest.MustDo(t, c.plain, "COMMAND", "INFO", name).Array[0].Array) > 0 {
+					ruleless = append(ruleless, habit)
+				}
+			}
 			if start == "half full" {
 				c.fill()
 			}
@@ -84,6 +100,7 @@ func TestUnshardableHabits(t *testing.T) {
 		split    bool
 	}{
 		{"an index", index, maxMemory, "sends MULTI HINCRBY ZADD EXEC", true},
+		{"RENAME", "RENAME user:# user:@; HLEN user:@", maxMemory, "sends RENAME", true},
 		{"WATCH", watch, "40mb", "sends WATCH", false},
 		{"a cluster that starts empty", index + "; " + watch + "; RENAME user:# user:@", "40mb", "", false},
 	} {
