@@ -101,11 +101,16 @@ func (all *indexes) usedBy(epoch uint64) *keyindex.Index {
 func (all *indexes) prune(s *topology.State) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
+	unfinished := map[uint64][]topology.SlotMove{} // by job, because a rule job has an index for every group
 	maps.DeleteFunc(all.open, func(key indexKey, x *sourceIndex) bool {
 		j := s.Jobs[key.job]
-		moves := s.Pending(j)
-		for _, b := range j.Batches {
-			moves = append(moves, b.Ranges...)
+		moves, known := unfinished[key.job]
+		if !known {
+			moves = s.Pending(j)
+			for _, b := range j.Batches {
+				moves = append(moves, b.Ranges...)
+			}
+			unfinished[key.job] = moves
 		}
 		needed := slices.ContainsFunc(moves, func(m topology.SlotMove) bool { return m.From == key.group || j.Rule != "" && m.To == key.group })
 		if needed && key == keyOfIndex(s, key.job, key.group) {

@@ -103,7 +103,7 @@ func plan(s *topology.State, o observation) []task {
 		pending, listed := s.Pending(j), map[taskKey]bool{}
 		for _, m := range pending {
 			if key := (taskKey{step: stepMove, job: j.ID, from: m.From, to: m.To}); !promoting(s, m.From, m.To) && !listed[key] {
-				moves, listed[key] = append(moves, task{key, firstSlots(pending, m, batchSlots(s, o, key))}), true
+				moves, listed[key] = append(moves, task{key, pending}), true
 			}
 		}
 	}
@@ -116,6 +116,7 @@ func plan(s *topology.State, o observation) []task {
 	for _, t := range moves {
 		if busy.admits(t.taskKey, limit) && !o.givesWay(s, t.taskKey) {
 			busy.add(t.taskKey)
+			t.moves = firstSlots(t.moves, topology.SlotMove{From: t.from, To: t.to}, batchSlots(s, o, t.taskKey))
 			tasks = append(tasks, t)
 		}
 	}

@@ -129,7 +129,7 @@ func (c *Controller) preflight(ctx context.Context, s *topology.State, pairs []p
 	sample := int64(sampleKeys)
 	switch {
 	case len(pairs) > 0 && pairs[0].job.Options.Consent: // clients are waiting, and each batch is checked again
-		sample /= 10
+		sample /= int64(max(10, 2*len(s.Groups)))
 	case z.tight():
 		sample = maxSurvey
 	}
