@@ -18,7 +18,9 @@ func ofFormat(f topology.Format) func(*Config) {
 }
 
 // newest returns a command that needs the newest format.
-func newest() topology.Body { return topology.SettingSet{Name: "transactions", Value: "batch"} }
+func newest() topology.Body {
+	return topology.RulesImport{Rules: []topology.Rule{{Name: "r", Kind: topology.RuleObject, Prefixes: []string{"tags:"}, Separator: ":", Base: "user:"}}}
+}
 
 // refusalOf proposes, through n, a command that needs the newest format, and returns the text of the expected UPGRADE error.
 func refusalOf(t *testing.T, n *node) string {

@@ -158,6 +158,8 @@ func batchObjectOf(keys []Key) *Object {
 			return nil
 		}
 		o = &objects[len(objects)-1]
+	} else if stem(o.Prefix) != o.Prefix { // separate entries of a versioned cache, such as Django's :1:page:7 and :1:menu:7
+		return nil
 	}
 	if o.Evidence == nameEvidence || slices.ContainsFunc(keys, func(k Key) bool {
 		prefix, _, rest := o.cut(string(k.Name))

@@ -20,7 +20,7 @@ const saveUser = "MULTI; HINCRBY user:# saves 1; SADD user:#:tags a; EXEC"
 // ruleless lists the habits that need no rule.
 var ruleless = []string{
 	"MULTI; GET session:#; SETEX session:@ 900 v#; EXPIRE user:# 9000; DEL session:#; EXEC",
-	"MULTI; MSET :1:a# 1 :1:b# 2; EXPIRE :1:a# 900; EXPIRE :1:b# 900; EXEC; DEL :1:a# :1:b#",
+	"MULTI; MSET :1:a:# 1 :1:b:# 2; EXPIRE :1:a:# 900; EXPIRE :1:b:# 900; EXEC; DEL :1:a:# :1:b:#",
 	"MULTI; SETEX app:1:page:# 900 a; SETEX app:1:page:@ 900 b; EXEC; DEL app:1:page:# app:1:page:@",
 	"MULTI; SETEX app:v2:home 900 #; SETEX app:v2:about 900 #; EXEC",
 	"MULTI; EXISTS user:#; TTL likes:#; EXEC",
@@ -47,6 +47,7 @@ var objects = []string{
 }
 
 func TestHabitsNeedNoAdminCommand(t *testing.T) {
+	t.Parallel()
 	for _, start := range []string{"empty", "half full"} {
 		t.Run(start, func(t *testing.T) {
 			t.Parallel()
@@ -89,6 +90,7 @@ func TestHabitsNeedNoAdminCommand(t *testing.T) {
 
 // TestUnshardableHabits checks that such a habit either keeps working, or is reported early with a remedy that works.
 func TestUnshardableHabits(t *testing.T) {
+	t.Parallel()
 	const (
 		index = "MULTI; HINCRBY user:# saves 1; ZADD users # #; EXEC"
 		watch = "WATCH user:# user:@; MULTI; HINCRBY user:# coins -1; HINCRBY user:@ coins 1; EXEC"
@@ -150,6 +152,7 @@ func TestBatchOfOneObjectIsAtomic(t *testing.T) {
 }
 
 func TestRuleDoesNotSeparateObjects(t *testing.T) {
+	t.Parallel()
 	for _, first := range []string{"objects", "pairs"} {
 		t.Run(first+" first", func(t *testing.T) {
 			t.Parallel()
@@ -196,19 +199,20 @@ func TestOneHabitLeavesExactKeysForOthers(t *testing.T) {
 // TestTagsWithAZeroByte invalidates a tag as Symfony's tag-aware cache does without a namespace.
 func TestTagsWithAZeroByte(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, maxMemory).fill()
 	const invalidate = "SET item.@ v; SADD \x00tags\x00tag# item.@; " +
 		"EVAL table.foreach(redis.call('smembers',KEYS[1]),function(_,k)pcall(redis.call,'del',k)end)" +
 		"return(redis.call('sunionstore','{'..KEYS[1]..'}'..KEYS[1],KEYS[1])+redis.call('del',KEYS[1])) 1 \x00tags\x00tag#; EXISTS item.@"
-	c.compare(invalidate, 0, 200)
+	newCluster(t, 3, maxMemory).fill().compare(invalidate, 0, 200)
 
-	line := cli.CommandLine([]string{"CODIS.COLOCATE", "ADD", "tags", "PREFIX", "\x00tags\x00", "PREFIX", "item."})
+	c := newCluster(t, 3, "40mb").fill()
+	large := strings.ReplaceAll(invalidate, "item.", "user:") // these items are too many for an automatic rule
+	c.compare(large, 0, firstCalls)
+	line := cli.CommandLine(c.awaitDegraded("cross-slot", "sends EVAL")[0])
 	if out, err := exec.Command("sh", "-c", nodetest.Binary(t)+strings.TrimPrefix(line, "codis")+" --addr "+c.addr).CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v: %s", line, err, out)
 	}
-	if r, _ := c.state().Rule("tags"); !slices.Contains(r.Prefixes, "\x00tags\x00") {
-		t.Errorf("%s: got the rule %+v", line, r)
-	}
+	c.awaitJobs()
+	c.compare(large, firstCalls, 200)
 }
 
 // TestFirstTransactionWaitsOnlyForItsKeys counts cutovers, because times depend on the machine's load.
