@@ -16,7 +16,7 @@ type collector struct{ store *Store }
 
 // commitTimes holds the leader's commit latency histograms.
 type commitTimes struct {
-	// change times state changes, and lease times the log entries written for lease renewals.
+	// change times state changes, and lease times no-op entries.
 	change, lease prometheus.Observer
 	all           *prometheus.HistogramVec
 }
@@ -24,7 +24,7 @@ type commitTimes struct {
 func newCommitTimes() commitTimes {
 	all := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "codis_raft_commit_seconds",
-		Help:    "Time for the leader to commit and apply a Raft log entry, for cluster state changes and for lease renewals.",
+		Help:    "Time for the leader to commit and apply a Raft log entry, for cluster state changes and for the no-op entries that accompany lease renewals.",
 		Buckets: prometheus.ExponentialBuckets(0.0005, 2, 15), // 0.5 ms to 8.2 s
 	}, []string{"kind"})
 	return commitTimes{change: all.WithLabelValues("change"), lease: all.WithLabelValues("lease"), all: all}

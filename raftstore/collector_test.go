@@ -35,13 +35,13 @@ func TestCollector(t *testing.T) {
 		}
 	}
 	for _, kind := range []string{"change", "lease"} {
-		if got["codis_raft_commit_seconds "+kind].GetHistogram().GetSampleCount() == 0 {
-			t.Errorf("no commit of a %s was measured", kind)
-		}
+		resptest.WaitFor(t, "a measured commit of kind "+kind, func() bool {
+			return metricstest.Gather(t, registry)["codis_raft_commit_seconds "+kind].GetHistogram().GetSampleCount() > 0
+		})
 	}
 }
 
-// TestAppliedCatchesUp checks that lease entries, which bypass the FSM, do not appear as replication lag.
+// TestAppliedCatchesUp checks that no-op entries, which bypass the FSM, do not appear as replication lag.
 func TestAppliedCatchesUp(t *testing.T) {
 	t.Parallel()
 	n := newCluster(t, 1)[0]

@@ -85,8 +85,8 @@ type Config struct {
 	RetryMin, RetryMax time.Duration
 	// LockTimeout is how long to wait for another process to release Dir.
 	LockTimeout time.Duration
-	// DiskTimeout is how long a log write may take before a leader stops sending heartbeats. A node with a working disk then takes
-	// over before the leases expire.
+	// DiskTimeout is how long a log write, which calls fsync two or three times, may take before the disk counts as failed. The node
+	// then gets no lease. A leader also stops sending heartbeats, so that another node takes over before the leases expire.
 	DiskTimeout time.Duration
 	// SnapshotThreshold is the number of new entries that triggers a snapshot, checked every SnapshotInterval. TrailingLogs entries
 	// are kept after compaction, so that a slightly lagging follower needs no snapshot.
@@ -100,8 +100,8 @@ type Config struct {
 type seams struct {
 	// wrap, if set, wraps each peer connection. id is the peer's node ID.
 	wrap func(id string, c net.Conn) net.Conn
-	// beforeEntry is called before the leader writes the log entry for a round of lease renewals.
-	beforeEntry func(context.Context) error
+	// beforeRound is called before the leader confirms its term for a round of lease renewals.
+	beforeRound func(context.Context) error
 	// format, if not 0, overrides the newest format that this node claims to support.
 	format topology.Format
 }
@@ -112,7 +112,7 @@ func DefaultConfig() Config {
 		Logger:            slog.Default(),
 		HeartbeatTimeout:  time.Second,
 		ElectionTimeout:   time.Second,
-		LeaseTimeout:      500 * time.Millisecond,
+		LeaseTimeout:      time.Second,
 		CommitTimeout:     250 * time.Millisecond,
 		PeerTimeout:       3 * time.Second,
 		ProposeTimeout:    10 * time.Second,
@@ -120,7 +120,7 @@ func DefaultConfig() Config {
 		RetryMin:          200 * time.Millisecond,
 		RetryMax:          5 * time.Second,
 		LockTimeout:       time.Second,
-		DiskTimeout:       time.Second,
+		DiskTimeout:       4 * time.Second,
 		SnapshotThreshold: 1024,
 		TrailingLogs:      256,
 		SnapshotInterval:  30 * time.Second,

@@ -8,6 +8,7 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -141,18 +142,34 @@ func (co *core) electIfAlone() error {
 		return nil
 	}
 	me := raft.ServerID(co.self.ID)
-	request := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
-		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(me), Addr: []byte(me),
-	}}
+	request := &raft.TimeoutNowRequest{RPCHeader: co.header()}
 	if err := co.transport.TimeoutNow(me, raft.ServerAddress(me), request, &raft.TimeoutNowResponse{}); err != nil {
 		co.log.Debug("cannot start an immediate election", "error", err)
 	}
 	return nil
 }
 
+// header returns the header of this node's Raft messages.
+func (co *core) header() raft.RPCHeader {
+	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(co.self.ID), Addr: []byte(co.self.ID)}
+}
+
 func (co *core) leaderID() string {
 	_, id := co.raft.LeaderWithID()
 	return string(id)
+}
+
+// untilLeaderChange returns a context that ends after limit or when the leader changes.
+func (co *core) untilLeaderChange(ctx context.Context, leaderChanged <-chan struct{}, limit time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, errTimeout)
+	co.spawn(func() {
+		select {
+		case <-leaderChanged:
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+	return ctx, cancel
 }
 
 // await waits for a Raft future or for ctx.

@@ -96,8 +96,8 @@ func (ld *leadership) lead(ctx context.Context) {
 		if err != nil && ctx.Err() == nil && !errors.Is(err, raft.ErrNotLeader) && !errors.Is(err, raft.ErrLeadershipLost) {
 			ld.log.Warn("cannot reconcile the membership yet", "error", err)
 		}
-		if ld.logs.slow() { // every lease renewal waits for the leader's disk
-			ld.resign(ctx, "", errDiskSlow)
+		if to := ld.fasterVoter(); to != "" { // every change waits for the leader's disk
+			ld.resign(ctx, to, errDiskSlow)
 		}
 		select {
 		case <-ctx.Done():
@@ -232,7 +232,7 @@ func (ld *leadership) confirm(ctx context.Context) error {
 	if leases == nil {
 		return ErrNotLeader
 	}
-	// Commit a separate entry: waiting to share one with lease renewals would prolong cutovers and failovers.
+	// Unlike a round of renewals, an entry also waits for the commands that are still in flight.
 	if err := ld.proposer.commitEntry(ctx); err != nil {
 		if ctx.Err() != nil {
 			return fmt.Errorf("confirm leadership: %w", context.Cause(ctx))
@@ -275,6 +275,30 @@ func (ld *leadership) transfer(ctx context.Context, id string) error {
 
 // errDiskSlow is why a leader with a working but slow disk resigns.
 var errDiskSlow = errors.New("writes to its Raft log are slow")
+
+// fasterVoter returns a voter that should lead because only this node's disk is slow, or "". The other voters must be able to elect it
+// alone. Storing a vote, or a new term after pending entries, can take a slow node longer than its lease lasts.
+func (ld *leadership) fasterVoter() string {
+	if !ld.logs.slow() {
+		return ""
+	}
+	voters, _ := ld.servers()
+	recent := ld.logs.appended.Load() - 2*ld.cfg.DiskTimeout.Milliseconds()
+	var fast []string
+	for id := range ld.state().Nodes {
+		switch m := ld.peers.contacts.last(id); {
+		case id == ld.self.ID || m.err != nil || m.refuses:
+		case m.storing > ld.logs.slowAfter:
+			return ""
+		case m.appended >= recent && slices.Contains(voters, id):
+			fast = append(fast, id)
+		}
+	}
+	if len(fast) <= len(voters)/2 {
+		return ""
+	}
+	return fast[0]
+}
 
 const (
 	// resignEvery is the minimum interval between resignations. It keeps leadership from circulating when all nodes have the same

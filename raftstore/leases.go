@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/tidwall/redcon"
@@ -14,10 +15,10 @@ import (
 	"codis/raftstore/topology"
 )
 
-// renewalWindow is how long the leader collects lease renewals so that they can share one log entry.
+// renewalWindow is how long the leader collects lease renewals so that they can share one round.
 const renewalWindow = 20 * time.Millisecond
 
-// leases grants leases for one term. It wraps the ledger with a lock and commits the entries that renewals wait for.
+// leases grants leases for one term. It wraps the ledger with a lock and runs the rounds that renewals wait for.
 type leases struct {
 	leader *leadership
 	// term is the Raft term. ctx is cancelled shortly after the term ends.
@@ -25,6 +26,10 @@ type leases struct {
 	ctx  context.Context
 	// changed wakes barriers after each message from a node.
 	changed broadcast
+	// applied is a result of waitCommitted in this term, or 0.
+	applied atomic.Uint64
+	// probing is set while the entry of probe is in flight.
+	probing atomic.Bool
 
 	// mu guards the fields below.
 	mu     sync.Mutex
@@ -34,10 +39,10 @@ type leases struct {
 	reports reports
 }
 
-// errNoEntry is returned when the leader could not commit an entry in time.
-var errNoEntry = errors.New("the leader timed out committing a log entry")
+// errRoundTimeout is returned when the leader could not confirm its term in time.
+var errRoundTimeout = errors.New("the leader timed out confirming its term")
 
-// round is one log entry, and the renewals that wait for it.
+// round is one confirmation of the leader's term, and the renewals that wait for it.
 type round struct {
 	done chan struct{}
 	err  error // written before done is closed
@@ -88,16 +93,16 @@ func (b *leases) renew(ctx context.Context, r lease.Renewal) (granted, error) {
 		return granted{}, err
 	}
 	poke(b.leader.cfg.Reported)
-	// Refuse early if possible, to avoid writing an entry.
+	// Refuse early if possible, to avoid a round.
 	if err := b.grant(arrived, 0, r); err != nil {
 		return granted{}, err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, b.leader.cfg.PeerTimeout, errNoEntry)
+	ctx, cancel := context.WithTimeoutCause(ctx, b.leader.cfg.PeerTimeout, errRoundTimeout)
 	defer cancel()
 	if err := b.confirm(ctx); err != nil {
 		return granted{}, err
 	}
-	// Read the state only after the entry has committed, so that it includes any earlier removal of the requester or change of the
+	// Read the state only after the round, so that it includes any earlier removal of the requester or change of the
 	// lease length.
 	length := lease.TimesOf(b.leader.state()).Length
 	err := b.grant(arrived, length, r)
@@ -150,14 +155,14 @@ func (b *leases) giveBack(r lease.Renewal) error {
 	return nil
 }
 
-// confirm commits a new entry in this term and waits until all earlier entries are applied. Success proves that no later leader had
-// committed anything when the call began.
+// confirm waits for a round that starts after the call. Success proves that no later leader had been elected when the call began, and
+// that the table has every command that was committed by then.
 func (b *leases) confirm(ctx context.Context) error {
 	b.mu.Lock()
 	r := b.open
 	if r == nil {
 		r = &round{done: make(chan struct{})}
-		if !b.leader.spawn(func() { b.write(r) }) {
+		if !b.leader.spawn(func() { b.run(r) }) {
 			b.mu.Unlock()
 			return ErrClosed
 		}
@@ -175,8 +180,8 @@ func (b *leases) confirm(ctx context.Context) error {
 	}
 }
 
-// write waits for the renewal window to close and then commits the round's entry.
-func (b *leases) write(r *round) {
+// run waits for the renewal window to close and then runs the round.
+func (b *leases) run(r *round) {
 	defer close(r.done)
 	window := time.NewTimer(renewalWindow)
 	defer window.Stop()
@@ -184,11 +189,43 @@ func (b *leases) write(r *round) {
 	case <-window.C:
 	case <-b.ctx.Done():
 	}
-	// Close the round first: the entry must be written after all of its renewals have arrived.
+	// Close the round first: its heartbeats must be sent after all of its renewals have arrived.
 	b.mu.Lock()
 	b.open = nil
 	b.mu.Unlock()
-	r.err = b.leader.proposer.commitEntry(b.ctx)
+	r.err = b.readIndex()
+}
+
+// readIndex confirms the term and brings the table up to date, without waiting for a disk write.
+func (b *leases) readIndex() error {
+	if before := b.leader.cfg.seams.beforeRound; before != nil {
+		if err := before(b.ctx); err != nil {
+			return err
+		}
+	}
+	// A leader that cannot commit at all could not record that another site has taken over.
+	if err := b.leader.proposer.stuck(); err != nil {
+		return err
+	}
+	b.probe()
+	// A follower that has applied a removal or a shorter lease assumes that it affects all later renewals; see lease.Past.
+	applied, err := b.leader.waitCommitted(b.ctx, b.applied.Load())
+	if err != nil {
+		return err
+	}
+	b.applied.Store(applied)
+	return b.leader.confirmTerm(b.term)
+}
+
+// probe commits a no-op entry in the background, unless one is in flight. In an idle cluster, only these entries reveal slow, failed
+// and repaired disks, and the lag of a standby site.
+func (b *leases) probe() {
+	if b.probing.CompareAndSwap(false, true) {
+		b.leader.spawn(func() {
+			defer b.probing.Store(false)
+			_ = b.leader.proposer.commitEntry(b.ctx) // Status reports the causes of a failure
+		})
+	}
 }
 
 // nodes returns each member's lease status.

@@ -26,6 +26,8 @@ type logStore struct {
 	began atomic.Int64
 	// termPending is the time of the first attempt to store a new term in Unix nanoseconds, or 0 once it is stored.
 	termPending atomic.Int64
+	// termTurn has one slot, which is taken while a term is being stored.
+	termTurn chan struct{}
 	// slowWrites counts consecutive writes that took longer than slowAfter.
 	slowWrites atomic.Int64
 	slowAfter  time.Duration
@@ -65,7 +67,7 @@ func openLogs(cfg Config, name string, closing <-chan struct{}) (*logStore, erro
 	}
 	l := &logStore{
 		BoltStore: store, slowAfter: cfg.ElectionTimeout / 2, limit: cfg.DiskTimeout, rest: restAfterRefusal * cfg.ElectionTimeout,
-		closing: closing, log: cfg.Logger,
+		termTurn: make(chan struct{}, 1), closing: closing, log: cfg.Logger,
 	}
 	if cfg.BeforeWrite != nil {
 		l.before.Store(&cfg.BeforeWrite)
@@ -89,22 +91,16 @@ func (l *logStore) noteAppended(entry *raft.Log) {
 const restAfterRefusal = 5
 
 // stalled reports whether the current write has exceeded the disk timeout. All attempts to store a term count as one write.
-func (l *logStore) stalled() bool { return l.stalledFor(l.limit) }
-
-func (l *logStore) stalledFor(limit time.Duration) bool {
+func (l *logStore) stalled() bool {
 	now := time.Now().UnixNano()
 	began, termPending := l.began.Load(), l.termPending.Load()
-	return began != 0 && now-began > int64(limit) || termPending != 0 && now-termPending > int64(limit)
+	return began != 0 && now-began > int64(l.limit) || termPending != 0 && now-termPending > int64(l.limit)
 }
-
-// failedAfter is the number of disk timeouts after which a stalled write counts as a disk
-// failure. One slow fsync on shared storage must not make every node unready.
-const failedAfter = 3
 
 // failure returns why the log cannot be written, or nil.
 func (l *logStore) failure() error {
 	err := l.refusal()
-	if err == nil && l.stalledFor(failedAfter*l.limit) {
+	if err == nil && l.stalled() {
 		return errDiskStalled
 	}
 	return err
@@ -129,6 +125,9 @@ const termRetry = 100 * time.Millisecond
 // On shutdown, the calling goroutine exits here, before Raft can act on the term.
 func (l *logStore) SetUint64(key []byte, value uint64) error {
 	if bytes.Equal(key, termKey) {
+		// A new leader's heartbeats and entries arrive concurrently, and each would write the same term.
+		l.termTurn <- struct{}{}
+		defer func() { <-l.termTurn }()
 		// NewRaft stores the term that it has just read. With a full disk, Open would then neither return nor stop.
 		if stored, _ := l.GetUint64(key); stored == value {
 			return nil

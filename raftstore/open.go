@@ -30,7 +30,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 		if err == nil {
 			return s, nil
 		}
-		stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), failedAfter*cfg.DiskTimeout) // a canceled Open must release the directory too
+		stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), cfg.DiskTimeout) // a canceled Open must release the directory too
 		stopErr := s.stop(stopping)
 		if cancel(); errors.Is(err, ErrRestart) && !resumed && stopErr == nil {
 			err = resume(cfg, s.local.current())
@@ -301,7 +301,7 @@ func (s *Store) newTransport() *transport {
 			Timeout:                 s.cfg.PeerTimeout,
 			MsgpackUseNewTimeFormat: true,
 		}),
-		stalled: s.logs.stalled, unfit: s.logs.unfit, contacts: &s.peers.contacts, requests: make(chan raft.RPC),
+		stalled: s.logs.stalled, unfit: s.logs.unfit, slow: s.logs.slow, contacts: &s.peers.contacts, requests: make(chan raft.RPC),
 		remoteLearner: func(id string) bool {
 			nodes := s.state().Nodes
 			n, member := nodes[id]

@@ -27,6 +27,7 @@ type proposer struct {
 	admin          atomic.Pointer[AdminHandler]
 	commits        commitTimes
 	waiting        commitWait
+	latency        atomic.Int64      // how long the last no-op entry took to commit
 	explainUpgrade func(error) error // adds the outdated nodes to an UPGRADE refusal
 }
 
@@ -57,8 +58,12 @@ func (pr *proposer) commit(ctx context.Context, c topology.Command) (applied, er
 	}
 	var done applied
 	err = pr.withLeader(ctx, func(leader string) error {
-		// Limit each attempt, because an unresponsive leader may already have been replaced.
-		ctx, cancel := context.WithTimeout(ctx, pr.cfg.PeerTimeout)
+		changed := pr.events.leaderChanged.next()
+		if leader != pr.leaderID() {
+			return ErrNotLeader
+		}
+		// An unresponsive leader may be replaced. Until then, another attempt would only queue behind this one on a slow disk.
+		ctx, cancel := pr.untilLeaderChange(ctx, changed, pr.cfg.ProposeTimeout)
 		defer cancel()
 		var err error
 		if leader == pr.self.ID {
@@ -165,10 +170,10 @@ func (pr *proposer) unconfirmed() error {
 	return fmt.Errorf("%w: node %s is the leader%s", ErrUnconfirmed, pr.self.ID, pr.describeDelay())
 }
 
-// stuck returns an error if entries have been pending for PeerTimeout without a commit. New entries would only pile up in the log
-// and in memory; the pending ones suffice to detect when the quorum returns.
+// stuck returns an error if entries have been pending for longer than the leader and then a follower may take to store one. New entries
+// would only pile up in the log and in memory; the pending ones suffice to detect when the quorum returns.
 func (pr *proposer) stuck() error {
-	if pr.waiting.lasts() <= pr.cfg.PeerTimeout {
+	if pr.waiting.lasts() <= max(pr.cfg.PeerTimeout, 2*pr.cfg.DiskTimeout) {
 		return nil
 	}
 	return pr.unconfirmed()
@@ -271,17 +276,13 @@ func (pr *proposer) awaitCommit(ctx context.Context, future raft.Future) error {
 
 // commitEntry commits a no-op entry and waits until all earlier entries are applied.
 func (pr *proposer) commitEntry(ctx context.Context) error {
-	if before := pr.cfg.seams.beforeEntry; before != nil {
-		if err := before(ctx); err != nil {
-			return err
-		}
-	}
 	if err := pr.stuck(); err != nil {
 		return err
 	}
 	began := time.Now()
 	err := pr.awaitCommit(ctx, pr.raft.Barrier(pr.cfg.PeerTimeout))
 	if err == nil {
+		pr.latency.Store(int64(time.Since(began)))
 		pr.commits.lease.Observe(time.Since(began).Seconds())
 	}
 	return err

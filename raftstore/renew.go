@@ -67,10 +67,10 @@ func (rn *renewer) keepLease() {
 			held = has
 			rn.logLease(held, err)
 		}
-		// Renewals are aligned to the wall clock, so that nodes share one log entry. Clock skew only causes more entries.
+		// Renewals are aligned to the wall clock, so that nodes share one round. Clock skew only causes more rounds.
 		next := sent + int64(period.Left(time.Now().Add(time.Duration(sent-rn.now())), times.Renew))
 		if err != nil {
-			// Retry soon, but leave time for an entry to commit.
+			// Retry soon, but leave time for a new leader's first entry to commit.
 			next = rn.now() + int64(min(times.Renew, rn.cfg.RetryMin))
 		}
 		if until := rn.lease.Until(); held && until < next {
@@ -100,7 +100,7 @@ func (rn *renewer) renewOnce(leaderChanged <-chan struct{}, sent int64, times le
 	if !rn.local.joined.Load() {
 		return lease.ErrNotMember
 	}
-	ctx, cancel := rn.untilLeaderChange(leaderChanged, max(times.Renew, times.Length/3))
+	ctx, cancel := rn.untilLeaderChange(rn.ctx, leaderChanged, max(times.Renew, times.Length/3))
 	defer cancel()
 	reply, err := rn.messageLeader(ctx, "RENEW", nil)
 	if errors.Is(err, lease.ErrCopy) || isCode(err, codeCopy) {
@@ -117,19 +117,6 @@ func (rn *renewer) renewOnce(leaderChanged <-chan struct{}, sent int64, times le
 	rn.lease.Extend(sent, reply.Lease)
 	rn.fsm.past.Adopted(reply.Adopted)
 	return nil
-}
-
-// untilLeaderChange returns a context that ends after limit or when the leader changes.
-func (rn *renewer) untilLeaderChange(leaderChanged <-chan struct{}, limit time.Duration) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithTimeoutCause(rn.ctx, limit, errTimeout)
-	rn.spawn(func() {
-		select {
-		case <-leaderChanged:
-			cancel()
-		case <-ctx.Done():
-		}
-	})
-	return ctx, cancel
 }
 
 // errTimeout is returned when the leader does not reply in time.
@@ -149,7 +136,7 @@ func (rn *renewer) sendAcks() {
 		due := message{rn.leaderID(), rn.lease.Acked()}
 		var again <-chan time.Time
 		if due.leader != "" && due.epoch > 0 && due != reported {
-			ctx, cancel := rn.untilLeaderChange(changed, rn.cfg.PeerTimeout)
+			ctx, cancel := rn.untilLeaderChange(rn.ctx, changed, rn.cfg.PeerTimeout)
 			if _, err := rn.messageLeader(ctx, "ACK", &conn); err == nil {
 				reported = due
 			} else {

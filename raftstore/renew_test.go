@@ -73,15 +73,15 @@ func TestNoLeaseBeforeAdoptingTable(t *testing.T) {
 	}
 }
 
-// TestLeaseNeedsLaterEntry checks rule L1: a renewal is granted only by an entry written after its arrival, not by one already in
+// TestLeaseNeedsLaterRound checks rule L1: a renewal is granted only by a round started after its arrival, not by one already in
 // flight.
-func TestLeaseNeedsLaterEntry(t *testing.T) {
+func TestLeaseNeedsLaterRound(t *testing.T) {
 	resptest.Race(t)
 	t.Parallel()
-	entries, release := make(chan struct{}), make(chan struct{})
+	rounds, release := make(chan struct{}), make(chan struct{})
 	gate := func(ctx context.Context) error {
 		select {
-		case entries <- struct{}{}:
+		case rounds <- struct{}{}:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -93,7 +93,7 @@ func TestLeaseNeedsLaterEntry(t *testing.T) {
 		}
 	}
 	n := newNode(t, "n1")
-	n.cfg.seams.beforeEntry, n.cfg.PeerTimeout = gate, testTimeout
+	n.cfg.seams.beforeRound, n.cfg.PeerTimeout = gate, testTimeout
 	n.open()
 	resptest.WaitFor(t, "the ledger", func() bool { return n.leadership.leases.Load() != nil })
 	leases := n.leadership.leases.Load()
@@ -107,39 +107,39 @@ func TestLeaseNeedsLaterEntry(t *testing.T) {
 		}()
 		return reply
 	}
-	written := func(renewal chan error) {
+	started := func(renewal chan error) {
 		t.Helper()
 		select {
-		case <-entries:
+		case <-rounds:
 		case err := <-renewal:
-			t.Fatalf("answered without an entry of its own: %v", err)
+			t.Fatalf("answered without a round of its own: %v", err)
 		case <-time.After(testTimeout):
-			t.Fatal("no entry")
+			t.Fatal("no round")
 		}
 	}
 	first := request()
-	written(first) // the round is closed, but its entry is not written yet
+	started(first) // the round is closed, but its heartbeats are not sent yet
 	second := request()
 	select {
 	case err := <-first:
-		t.Fatalf("granted before the entry: %v", err)
+		t.Fatalf("granted before the round: %v", err)
 	case <-time.After(3 * renewalWindow): // the renewal must still be blocked
 	}
 	release <- struct{}{}
 	if err := <-first; err != nil {
 		t.Fatal(err)
 	}
-	written(second)
+	started(second)
 	select {
 	case err := <-second:
-		t.Fatalf("granted by an entry from before it arrived: %v", err)
+		t.Fatalf("granted by a round from before it arrived: %v", err)
 	default:
 	}
 	release <- struct{}{}
 	if err := <-second; err != nil {
 		t.Fatal(err)
 	}
-	// Renewals in the same window share an entry.
+	// Renewals in the same window share a round.
 	var replies []chan error
 	for range 20 {
 		replies = append(replies, request())
@@ -147,7 +147,7 @@ func TestLeaseNeedsLaterEntry(t *testing.T) {
 	count := 0
 	for len(replies) > 0 {
 		select {
-		case <-entries:
+		case <-rounds:
 			count++
 			release <- struct{}{}
 		case err := <-replies[0]:
@@ -160,7 +160,7 @@ func TestLeaseNeedsLaterEntry(t *testing.T) {
 		}
 	}
 	if count > 10 {
-		t.Errorf("%d entries for 20 concurrent renewals", count)
+		t.Errorf("%d rounds for 20 concurrent renewals", count)
 	}
 }
 
@@ -168,21 +168,21 @@ func TestLeaseNeedsLaterEntry(t *testing.T) {
 func TestLeaseCountsFromRequest(t *testing.T) {
 	resptest.Race(t)
 	t.Parallel()
-	n := newNode(t, "n1").open()
+	n := newNode(t, "n1")
+	var started atomic.Int64
+	n.cfg.seams.beforeRound = func(context.Context) error {
+		started.Store(Boottime())
+		time.Sleep(50 * time.Millisecond) // a slow network delays the reply
+		return nil
+	}
+	n.open()
 	resptest.WaitFor(t, "a table", func() bool { return n.leadership.leases.Load() != nil && settled(n) })
 	// Allow only one renewal, since a second would be sent after the reply.
 	mustPropose(t, n, topology.SettingsSet{Settings: []topology.SettingSet{{Name: "lease", Value: "5m"}, {Name: "lease-renew", Value: "1m"}}})
-	var written atomic.Int64
-	slow := func() error {
-		written.Store(Boottime())
-		time.Sleep(50 * time.Millisecond) // a slow disk delays the reply
-		return nil
-	}
-	n.logs.before.Store(&slow)
 	n.Acked(n.State().Epoch)
 	resptest.WaitFor(t, "a lease", func() bool { return n.LeaseUntil() > 0 })
-	if n.RenewedAt() >= written.Load() {
-		t.Errorf("renewed at %d, granted by an entry of %d", n.RenewedAt(), written.Load())
+	if n.RenewedAt() >= started.Load() {
+		t.Errorf("renewed at %d, granted by a round of %d", n.RenewedAt(), started.Load())
 	}
 }
 
@@ -192,10 +192,18 @@ func TestMutants(t *testing.T) {
 	resptest.Mutants(t, []resptest.Mutant{
 		{Name: "the node counts its lease from the reply", File: "renew.go", Old: "rn.lease.Extend(sent, reply.Lease)", New: "if MUTANT { sent = rn.now() }; rn.lease.Extend(sent, reply.Lease)",
 			Caught: []string{"-test.run=TestLeaseCountsFromRequest"}},
-		{Name: "a renewal is granted by an entry from before it", File: "leases.go", Old: "	b.open = nil\n", New: "	if !MUTANT { b.open = nil }\n",
-			Caught: []string{"-test.run=TestLeaseNeedsLaterEntry"}},
+		{Name: "a renewal is granted by a round from before it", File: "leases.go", Old: "	b.open = nil\n", New: "	if !MUTANT { b.open = nil }\n",
+			Caught: []string{"-test.run=TestLeaseNeedsLaterRound"}},
 		{Name: "a leader grants leases in a later term", File: "leases.go", Old: "CurrentTerm() == b.term", New: "CurrentTerm() == b.term || MUTANT",
 			Caught: []string{"-test.run=TestDeposedLeaderGrantsNothing"}},
+		{Name: "half of the voters confirm a term", File: "readindex.go", Old: "count > len(voters)/2", New: "count > len(voters)/2 || MUTANT && count == len(voters)/2",
+			Caught: []string{"-test.run=TestTermNeedsAMajorityOfVoters"}},
+		{Name: "learners confirm a term", File: "readindex.go", Old: "voters, _ := co.servers()", New: "voters, learners := co.servers(); voters = append(voters, zeroIf(!MUTANT, learners)...)",
+			Caught: []string{"-test.run=TestTermNeedsAMajorityOfVoters"}},
+		{Name: "a voter in a later term confirms a term", File: "readindex.go", Old: "&& reply.Success", New: "&& (MUTANT || reply.Success)",
+			Caught: []string{"-test.run=TestTermNeedsAMajorityOfVoters"}},
+		{Name: "a lease ignores a committed command", File: "readindex.go", Old: "entry.Type == raft.LogCommand", New: "entry.Type == raft.LogCommand && !MUTANT",
+			Caught: []string{"-test.run=TestLeaseWaitsForCommittedCommands"}},
 	})
 }
 
@@ -254,8 +262,8 @@ func TestPartitionedNodeLosesLease(t *testing.T) {
 // expire.
 func TestLeasesOutlastAHangingDisk(t *testing.T) {
 	cfg, times := DefaultConfig(), lease.TimesOf(topology.NewState())
-	// Raft waits up to twice HeartbeatTimeout before starting an election.
-	takes := cfg.DiskTimeout + 2*cfg.HeartbeatTimeout
+	// The leader grants leases until it stops its heartbeats. Raft then waits up to three times HeartbeatTimeout before starting an election.
+	takes := 3 * cfg.HeartbeatTimeout
 	if shortest := times.Length - lease.Margin(times.Length) - times.Renew; takes > shortest {
 		t.Errorf("another node leads after %s, leases may end after %s", takes, shortest)
 	}

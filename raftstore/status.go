@@ -33,14 +33,14 @@ type Status struct {
 	LeaderID, LeaderAddr string
 	Term, CommitIndex    uint64
 	// AppliedIndex is the index of the last applied entry. It may lag behind the table during log replay. Entries that bypass the
-	// FSM, such as those for leases, count once all earlier entries are applied.
+	// FSM, such as no-op entries, count once all earlier entries are applied.
 	AppliedIndex uint64
 	// Voters and Nonvoters are the IDs of Raft's configuration, sorted.
 	Voters, Nonvoters []string
 	// LastContact is the time since the leader's last message. It is 0 on the leader, and -1 before the first contact.
 	LastContact time.Duration
-	// Appended is when the leader appended the last entry in this node's log, in Unix milliseconds, or 0 if that is unknown. Every
-	// lease renewal appends one. Unlike LastContact, it does not advance with heartbeats, which resume before replication does.
+	// Appended is when the leader appended the last entry in this node's log, in Unix milliseconds, or 0 if that is unknown. The leader
+	// appends one every lease-renew. Unlike LastContact, it does not advance with heartbeats, which resume before replication does.
 	Appended int64
 	// Unreachable lists the nodes whose heartbeats fail. It is set only on the leader.
 	Unreachable []string
@@ -59,6 +59,8 @@ type Status struct {
 	JoinError error
 	// DiskError is the result of Store.DiskError.
 	DiskError error
+	// DiskSlow reports whether the last few writes to the log were all slow.
+	DiskSlow bool
 	// LockedOut reports that this node has no lease, and that another node rejects its cluster secret.
 	LockedOut bool
 	// Cloned reports whether a process with a copy of this node's directory was refused within the last ten minutes.
@@ -89,6 +91,21 @@ type NodeLease struct {
 // current one is stalled. It returns nil for a working disk, and does not block.
 func (s *Store) DiskError() error { return s.logs.failure() }
 
+// ChangeDelay estimates, on the leader, how long a change takes to commit and reach every node with a lease. It returns 0 if that is
+// less than one slow write.
+func (s *Store) ChangeDelay() time.Duration {
+	var storing time.Duration
+	for id, n := range s.Status().Nodes {
+		if n.Left > 0 {
+			storing = max(storing, s.peers.contacts.last(id).storing)
+		}
+	}
+	if delay := max(time.Duration(s.proposer.latency.Load()), s.proposer.waiting.lasts()) + storing; delay > s.logs.slowAfter {
+		return delay
+	}
+	return 0
+}
+
 // Status returns this node's view of its cluster.
 func (s *Store) Status() Status {
 	state := s.state()
@@ -96,7 +113,7 @@ func (s *Store) Status() Status {
 		ID:       s.self.ID,
 		Term:     s.raft.CurrentTerm(),
 		LeaderID: s.leaderID(), LastContact: -1, LeaseLeft: s.lease.Left(s.now()), Joined: s.local.joined.Load(), Removed: s.local.removed.Load(),
-		DiskError: s.DiskError(), LockedOut: s.keys.lockedOut(), Appended: s.logs.appended.Load(),
+		DiskError: s.DiskError(), DiskSlow: s.logs.slow(), LockedOut: s.keys.lockedOut(), Appended: s.logs.appended.Load(),
 	}
 	if err := s.joiner.lastError.Load(); err != nil && !status.Joined {
 		status.JoinError = *err

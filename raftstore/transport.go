@@ -53,6 +53,8 @@ type transport struct {
 	stalled func() bool
 	// unfit reports whether this node must not stand for election; see logStore.unfit.
 	unfit func() bool
+	// slow reports whether this node's disk is slow; see logStore.slow.
+	slow func() bool
 	// remoteLearner reports whether a node is a learner at another site.
 	remoteLearner func(id string) bool
 	// contacts records the outcome of messages to other nodes.
@@ -77,6 +79,11 @@ func (t *transport) receive(ctx context.Context) {
 			case *raft.RequestPreVoteRequest:
 				t.vouchFor(&request.RPCHeader)
 			case *raft.RequestVoteRequest:
+				// A vote takes three writes, during which this node would lose its lease. If the vote is needed, a normal election follows.
+				if request.LeadershipTransfer && t.slow() {
+					rpc.Respond(nil, errDiskSlow)
+					continue
+				}
 				t.vouchFor(&request.RPCHeader)
 			}
 			select {
@@ -112,8 +119,8 @@ func (t *transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	})
 }
 
-// keptConnections is the size of Raft's connection pool per node.
-const keptConnections = 2
+// keptConnections is the size of Raft's connection pool per node: for entries, for heartbeats and for confirmTerm.
+const keptConnections = 3
 
 // retryStale retries an idempotent RPC that failed on a closed pooled connection. Raft does not detect stale connections, so a
 // restarted node would miss a vote request, and the end of a secret's rotation would fail a heartbeat.
@@ -162,6 +169,7 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		t.awaitCommit(id, args)
 	}
 	send := func() error { return t.NetworkTransport.AppendEntries(id, target, args, resp) }
+	began := time.Now()
 	err := retryStale(send)
 	for heartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0; err != nil && !heartbeat && t.awaitLink(id, args.Term); {
 		err = retryStale(send)
@@ -176,7 +184,7 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	t.contacts.note(id, err, stored)
 	if err == nil && stored != nil && *stored {
 		t.commits.stored(id, args)
-		t.contacts.noteStored(id, args.Entries[len(args.Entries)-1])
+		t.contacts.noteStored(id, args.Entries[len(args.Entries)-1], time.Since(began))
 	}
 	return err
 }
@@ -251,10 +259,11 @@ const contactFor = 15 * time.Second
 type lastContact struct {
 	// appended is when the last entry that the node has stored was appended, in Unix milliseconds, or 0.
 	appended int64
-	at       time.Time // when the message completed
-	err      error     // nil if the node replied
-	refuses  bool      // the node did not store the last entries
-	disk     string    // the disk error that the node has reported, if any
+	storing  time.Duration // how long the node took to store its last entries, including the round trip
+	at       time.Time     // when the message completed
+	err      error         // nil if the node replied
+	refuses  bool          // the node did not store the last entries
+	disk     string        // the disk error that the node has reported, if any
 }
 
 // contacts tracks the last contact with each node.
@@ -263,26 +272,27 @@ type contacts struct {
 	met map[string]lastContact // guarded by mu
 }
 
-func (c *contacts) noteStored(id raft.ServerID, entry *raft.Log) {
+func (c *contacts) noteStored(id raft.ServerID, entry *raft.Log, took time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if m := c.met[string(id)]; !entry.AppendedAt.IsZero() {
-		m.appended = entry.AppendedAt.UnixMilli()
+		m.appended, m.storing = entry.AppendedAt.UnixMilli(), took
 		c.met[string(id)] = m
 	}
 }
 
-func (c *contacts) repliedSince(id string, since time.Time) bool {
+func (c *contacts) last(id string) lastContact {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.met[id].err == nil && c.met[id].at.After(since)
+	return c.met[id]
 }
 
-func (c *contacts) appended(id string) int64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.met[id].appended
+func (c *contacts) repliedSince(id string, since time.Time) bool {
+	m := c.last(id)
+	return m.err == nil && m.at.After(since)
 }
+
+func (c *contacts) appended(id string) int64 { return c.last(id).appended }
 
 // note records the outcome of a message. stored reports whether its entries were stored, and is nil if it had none.
 func (c *contacts) note(id raft.ServerID, err error, stored *bool) {

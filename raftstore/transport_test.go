@@ -68,7 +68,7 @@ func TestLogDoesNotGrowWithoutQuorum(t *testing.T) {
 	var attempts atomic.Int64
 	c := newLeased(t, 2, time.Second, func(cfg *Config) {
 		cfg.PeerTimeout = time.Second
-		cfg.seams.beforeEntry = func(context.Context) error { attempts.Add(1); return nil }
+		cfg.seams.beforeRound = func(context.Context) error { attempts.Add(1); return nil }
 	})
 	leader := leaderOf(t, c.nodes)
 	others(c.nodes, leader)[0].fillDisk()

@@ -356,7 +356,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Commits of cluster {{ $labels.job }} take {{ $value | humanizeDuration }}"
-          description: Lease renewals need Raft commits. If commits take seconds, nodes lose their leases.
+          description: Failovers and migrations need Raft commits. If commits take seconds, failovers are slow and migrations wait.
           docs: codis docs troubleshooting
           runbook: Put each voter's --dir on a faster disk that is not used for Redis persistence.
       - alert: CodisApplyLag

@@ -1,6 +1,6 @@
 // Package lease decides when a node may serve clients. It holds a node's own Lease, the leader's Ledger of all leases, and the Past
 // that a new leader needs from earlier terms. It is pure: callers pass in states and times. Package raftstore sends the messages
-// and commits the log entries that the ledger relies on.
+// and confirms the leader's term, which the ledger relies on.
 package lease
 
 import (

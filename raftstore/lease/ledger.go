@@ -91,8 +91,8 @@ func (a Account) deadline(q Question) int64 {
 // Ledger is the leader's record of all leases in one term. Times are the leader's Boottime. It is not safe for concurrent use.
 //
 // Its correctness rests on two facts. First, a node counts its lease from sending the renewal, which precedes the renewal's
-// arrival. Second, a renewal is granted only after committing an entry written after its arrival, which an earlier leader cannot do
-// once this leader's first entry is committed. So all leases of earlier terms were requested before the ledger was opened. A ledger
+// arrival. Second, a renewal is granted only if a majority confirms the term after its arrival, which an earlier leader cannot achieve
+// once this leader is elected. So all leases of earlier terms were requested before the ledger was opened. A ledger
 // is therefore valid for one term only, even if the same node is re-elected.
 type Ledger struct {
 	// floor is the epoch that every holder must acknowledge before it gets a lease. It is at least the epoch of every completed
@@ -198,7 +198,7 @@ func (l *Ledger) Account(h Holder) (Account, bool) {
 }
 
 // Grant decides on a renewal that arrived at the given time, and records the lease before the caller replies. It is called twice:
-// with length 0 after Record, to refuse early, and with the real length after the log entry has committed.
+// with length 0 after Record, to refuse early, and with the real length once the term is confirmed.
 func (l *Ledger) Grant(arrived int64, length time.Duration, r Renewal, member topology.Node) error {
 	if HolderOf(member) != r.Holder() {
 		return ErrNotMember

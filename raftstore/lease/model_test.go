@@ -62,9 +62,9 @@ type sim struct {
 
 // rules selects which of Ledger's preconditions the model deliberately violates.
 type rules struct {
-	noEntry   bool // grant a renewal without committing an entry after it
+	noRound   bool // grant a renewal without confirming the term after it
 	fromReply bool // count the lease from the reply instead of the request
-	anyTerm   bool // let entries of a later term count for an earlier one
+	anyTerm   bool // let rounds of a later term count for an earlier one
 }
 
 func newSim(seed uint64, broken rules) *sim {
@@ -172,8 +172,8 @@ func (s *sim) tableAt(l *simLeader) *topology.State {
 	return s.log[l.applied-1]
 }
 
-// commits reports whether l can commit an entry.
-func (s *sim) commits(l *simLeader) bool {
+// confirms reports whether a majority confirms l's term.
+func (s *sim) confirms(l *simLeader) bool {
 	return s.real(l) || s.broken.anyTerm && s.leaders[len(s.leaders)-1].on == l.on
 }
 
@@ -188,7 +188,7 @@ func (s *sim) renew(n *simNode, l *simLeader) {
 			return
 		}
 		s.after(s.delay(), func() {
-			if !s.commits(l) && !s.broken.noEntry {
+			if !s.confirms(l) && !s.broken.noRound {
 				return
 			}
 			t := s.tableAt(l)
@@ -375,7 +375,7 @@ func TestModelKeepsBarriersSafe(t *testing.T) {
 func TestModelDetectsBrokenRules(t *testing.T) {
 	t.Parallel()
 	for name, broken := range map[string]rules{
-		"a lease without an entry":         {noEntry: true},
+		"a lease without a round":          {noRound: true},
 		"a lease that runs from the reply": {fromReply: true},
 		"a leader that mixes terms":        {anyTerm: true},
 	} {
