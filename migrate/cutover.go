@@ -38,6 +38,10 @@ func (b *batch) cutOver(ctx context.Context) error {
 		if _, err := b.c.barrier(ctx, b.c.store.State()); err != nil {
 			return err
 		}
+		if b.disksTooSlow() && period.Sleep(ctx, b.c.cfg.Backoff) == nil {
+			try--
+			continue
+		}
 		if err := b.mover.Prepare(ctx); err != nil {
 			return err
 		}
@@ -72,6 +76,15 @@ func (b *batch) cutOver(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// disksTooSlow reports whether the nodes store changes too slowly to end a pause in time, and if so records that as the job's reason.
+func (b *batch) disksTooSlow() bool {
+	if b.c.cfg.ChangeDelay == nil || b.c.cfg.ChangeDelay() <= b.cutoverTimeout() {
+		return false
+	}
+	b.c.progressOf(b.job).setReason(b.taskKey, "the cutover is waiting because the nodes store changes too slowly; check their disks, or raise hold-deadline")
+	return true
 }
 
 // cutoverTimeout returns the maximum pause, which ends before clients would get -TRYAGAIN.

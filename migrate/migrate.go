@@ -27,6 +27,8 @@ type Config struct {
 	Dir string
 	// StoredAt reports whether a takeover by a site would find the table of an epoch. It is required if the cluster has a standby.
 	StoredAt func(ctx context.Context, site string, epoch uint64) bool
+	// ChangeDelay, if set, estimates how long a change takes to reach every node. A cutover waits while that exceeds its timeout.
+	ChangeDelay func() time.Duration
 	// Logger may be nil.
 	Logger *slog.Logger
 	// ReportEvery is the interval at which progress is written to the replicated state.

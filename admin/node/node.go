@@ -251,6 +251,7 @@ func (n *Node) startProber(context.Context, *config.Ports) error {
 func (n *Node) startMover(context.Context, *config.Ports) error {
 	c := migrate.DefaultConfig()
 	c.Store, c.StoredAt, c.Name, c.Dir, c.Logger = n.store, n.store.StoredAt, n.store.ID(), n.Config.Dir, n.log
+	c.ChangeDelay = n.store.ChangeDelay
 	mover, err := migrate.New(c)
 	if err != nil {
 		return err
