@@ -105,8 +105,9 @@ func (n *Node) problems() admin.NodeReport {
 		}
 	}
 	if n.serving.Load() { // the store and the journal are open
-		j := n.journal.Load().Status()
-		r.Kept, r.Journal, r.Cloned = j.Copies, journal.Status{Problem: j.Problem, Shortened: j.Shortened, Needed: j.Needed, Bytes: j.Bytes}, n.store.Status().Cloned
+		j, status := n.journal.Load().Status(), n.store.Status()
+		r.Kept, r.Journal = j.Copies, journal.Status{Problem: j.Problem, Shortened: j.Shortened, Needed: j.Needed, Bytes: j.Bytes}
+		r.Cloned, r.DiskSlow = status.Cloned, status.DiskSlow
 	}
 	return r
 }

@@ -50,6 +50,7 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "node-awaited", Meaning: "A quorum recovery or a reset has removed a node whose managed servers may still have data", Commands: true,
 		Remedy: "Run `codis node reset --dir DIR --yes` on its machine, and start it with `--join`. If the machine is permanently lost, run `codis node remove ID`"},
 	{Code: "node-behind", Meaning: "A running node has not adopted the current topology", Remedy: "Check its log and disk, or restart it"},
+	{Code: "node-disk-slow", Meaning: "A node's last three writes to its Raft log took more than 0.5 s each", Remedy: "Check the [disk](troubleshooting.md#slow-disks) for throttling and other load"},
 	{Code: "disk", Meaning: "A node cannot write its Raft log", Remedy: "Free some space or repair the disk"},
 	{Code: "reload-failed", Meaning: "A node's last reload failed, so it still uses its previous passwords", Remedy: "Fix the reported cause, and [reload](configuration.md#reloading) the node again"},
 	{Code: "clients-full", Meaning: "A node rejects clients because of `maxclients` or its limit on open files", Remedy: "Close idle clients with the setting `timeout`, or raise the limit"},

@@ -13,8 +13,8 @@ import (
 const (
 	// leaderContactLimit is the time without contact with the leader that triggers a warning.
 	leaderContactLimit = 5 * time.Second
-	// unconfirmedAfter is the commit delay that triggers a warning. It is shorter than the default lease.
-	unconfirmedAfter = 3 * time.Second
+	// unconfirmedAfter is the commit delay that triggers a warning. The leader stops granting leases at the same time.
+	unconfirmedAfter = 8 * time.Second
 )
 
 // resetAdvice explains how to rejoin a node without touching the data of its servers.

@@ -30,6 +30,8 @@ type NodeReport struct {
 	Clients *ClientLimit `json:"clients,omitempty"`
 	// Skew is the node's clock minus probe.CommonClock. The leader sets it.
 	Skew time.Duration `json:"-"`
+	// DiskSlow is raftstore.Status.DiskSlow.
+	DiskSlow bool `json:"disk_slow,omitempty"`
 	// Cloned is raftstore.Status.Cloned.
 	Cloned bool `json:"cloned,omitempty"`
 }
@@ -73,6 +75,11 @@ func (c *collector) nodeReport(id string, r NodeReport) {
 	if r.Skew.Abs() > probe.MaxSkew {
 		c.add(Problem{Level: LevelDegraded, Code: probe.TroubleClock, Subject: Node(id),
 			Cause: fmt.Sprintf("the clock of node %s (%s) is %s", id, c.State.Nodes[id].Addr, probe.SkewText(r.Skew)), Remedy: Remedy{Advice: troubleAdvice[probe.TroubleClock]}})
+	}
+	if r.DiskSlow {
+		c.add(Problem{Level: LevelDegraded, Code: "node-disk-slow", Subject: Node(id),
+			Cause:    fmt.Sprintf("node %s (%s) has a slow disk: writes to its Raft log take more than 0.5 s", id, c.State.Nodes[id].Addr),
+			Evidence: []string{"failovers and elections take longer, and migrations may wait"}, Remedy: Advise("check the disk of its data directory for throttling and other load")})
 	}
 	if r.Cloned {
 		c.add(Problem{Level: LevelNotice, Code: "node-cloned", Subject: Node(id),
