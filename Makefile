@@ -136,9 +136,9 @@ fmt:
 deps: ## Unpack Redis into bin/tools unless it is installed
 	testdata/tools.sh bin/tools redis-server redis-cli redis-benchmark
 
-test-deps: deps newer-server object-store ## Also unpack Prometheus, and install Chromium, fish and gcc for the tests of the dashboard, the completions and sick servers
+test-deps: deps newer-server object-store ## Also unpack Prometheus, and install Chromium, fish, gcc and strace for the tests of the dashboard, the completions, sick servers and slow disks
 	testdata/tools.sh bin/tools prometheus promtool
-	testdata/install.sh chromium fish gcc
+	testdata/install.sh chromium fish gcc strace
 
 # optional downloads servers. Only CI fails if that is impossible.
 optional = testdata/servers.sh "$(CODIS_TEST_SERVERS)" $(1) || \

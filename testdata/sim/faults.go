@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"math/rand/v2"
@@ -66,7 +67,7 @@ var faults = map[string]fault{
 		return func() { v.skew.Store(0) }
 	}},
 	"slow-disk": {false, theNode, func(v victim) func() {
-		v.syncDelay.Store(int64(pick(v.random, 100*time.Millisecond, 700*time.Millisecond, 4*time.Second)))
+		v.syncDelay.Store(int64(cmp.Or(v.step.Delay, pick(v.random, 50, 350, 1000, 2000, 4000))) * int64(time.Millisecond))
 		return func() { v.syncDelay.Store(0) }
 	}},
 	"full-disk": {false, itsServers, func(v victim) func() {

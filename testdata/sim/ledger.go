@@ -72,12 +72,16 @@ func (w *world) runClient(m *machine) {
 		if w.Objects && n%2 == 0 {
 			key = fmt.Sprint(objectPrefix, rand.N(tags), ":", m.name, ":", n)
 		}
+		leased := x.UsersConfirmed()
 		r, err := x.do("SET", key, "v")
 		w.do(func() {
 			if !w.seesSuccessor(x, r.state) {
 				successorSince = time.Now()
 			}
 			w.checkLease(m, x, &leasedAt)
+			if w.NoErrors && (err != nil || !leased) {
+				w.violate("client error", "node %s: lease %v, error %v", m.name, leased, err)
+			}
 			if err != nil {
 				return
 			}

@@ -210,7 +210,8 @@ func (m *machine) runNode(ctx context.Context, p *nodeProcess, cfg config.Config
 		Network: p.Process, Launcher: launcher{m, p}, PollFiles: true,
 		Clock: func() int64 { return origin + int64(rate*float64(time.Since(booted))) },
 		BeforeWrite: func() error {
-			for delay := 200*time.Microsecond + time.Duration(m.syncDelay.Load()); ctx.Err() == nil; delay = time.Second {
+			// A write of the Raft log calls fsync twice.
+			for delay := 200*time.Microsecond + 2*time.Duration(m.syncDelay.Load()); ctx.Err() == nil; delay = time.Second {
 				select {
 				case <-time.After(delay):
 				case <-ctx.Done():

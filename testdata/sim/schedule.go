@@ -31,6 +31,8 @@ type Layout struct {
 	Names    bool `json:"names,omitempty"`
 	// Objects makes half of the writes use keys that a rule for objects can move.
 	Objects bool `json:"objects,omitempty"`
+	// NoErrors makes every failed request and every expired lease a violation.
+	NoErrors bool `json:"no_errors,omitempty"`
 }
 
 // Step is a fault or an operator's action. Times are in milliseconds.
@@ -48,6 +50,8 @@ type Step struct {
 	For    int    `json:"for,omitempty"`
 	// Links is the kind of a network fault: "both", "in" or "out" for silent drops, or "reset", and then "all", "peer" or "server" for the ports.
 	Links string `json:"links,omitempty"`
+	// Delay, if set, is how long each fsync of a slow disk takes.
+	Delay int `json:"delay,omitempty"`
 	// Group and Node, if set, are the group and the machine that the step concerns.
 	Group int `json:"group,omitempty"`
 	Node  int `json:"node,omitempty"`

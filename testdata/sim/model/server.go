@@ -313,7 +313,7 @@ func (s *Server) admit(c *client, name string, args []string) (command, []byte) 
 	cmd, known := commands[name]
 	u := s.users[c.user]
 	switch {
-	case !known:
+	case !known && (len(args) > 1 || len(name) != 26): // resp.Client checks its connection with a random name of that length
 		s.on.Unknown(args)
 		fallthrough
 	case cmd.run == nil:
