@@ -31,6 +31,8 @@ type Layout struct {
 	Names    bool `json:"names,omitempty"`
 	// Objects makes half of the writes use keys that a rule for objects can move.
 	Objects bool `json:"objects,omitempty"`
+	// Lease, if set, is the length of a lease in milliseconds.
+	Lease int `json:"lease,omitempty"`
 	// NoErrors makes every failed request and every expired lease a violation.
 	NoErrors bool `json:"no_errors,omitempty"`
 }

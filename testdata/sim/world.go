@@ -218,6 +218,10 @@ func (w *world) setUp() (commands [][]string) {
 		commands = append(commands, strings.Fields(fmt.Sprintf(format, args...)))
 	}
 	add("CODIS.CONFIG SET durability-replicas %d", w.Durability)
+	if w.Lease > 0 {
+		add("CODIS.CONFIG SET lease-renew %dms", w.Lease/5)
+		add("CODIS.CONFIG SET lease %dms", w.Lease)
+	}
 	if w.Standby > 0 {
 		add("CODIS.SITE STANDBY west")
 	}
