@@ -12,6 +12,7 @@ require (
 	github.com/hashicorp/go-hclog v1.6.3 // adapts raft's logger to slog
 	github.com/hashicorp/raft v1.8.0 // consensus on the table
 	github.com/hashicorp/raft-boltdb/v2 v2.3.1 // raft's log on disk
+	github.com/pires/go-proxyproto v0.15.0 // parses the PROXY protocol headers of load balancers
 	github.com/prometheus/client_golang v1.25.0 // /metrics
 	github.com/prometheus/client_model v0.6.3 // tests: reads gathered metrics
 	github.com/redis/go-redis/v9 v9.23.0 // tests: client compatibility

@@ -5,18 +5,20 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"syscall"
 	"time"
 
+	"codis/router/internal/proxied"
 	"codis/router/poll"
 	"codis/router/secured"
 )
 
 const (
 	maxClientsText = "-ERR max number of clients reached\r\n"
-	// handshakeTimeout limits the TLS handshake, during which the client already counts toward maxclients.
+	// handshakeTimeout limits the PROXY protocol header and the TLS handshake, during which the client already counts toward maxclients.
 	handshakeTimeout = 10 * time.Second
 	// acceptPause is the delay after an accept error, which usually means that file descriptors are exhausted.
 	acceptPause = 50 * time.Millisecond
@@ -56,10 +58,44 @@ func (r *Router) accept(ctx context.Context, ln listener) {
 	}
 }
 
-// admit assigns a client to an event loop or rejects it. A few extra connections beyond maxclients are reserved for operators;
-// session.allowed restricts their commands.
+// admit counts a new connection, and determines the client's address if a load balancer has opened it.
 func (r *Router) admit(conn net.Conn, at listener) {
-	ok, reserved := r.hasCapacity(int(r.clients.Add(1)), conn)
+	n := int(r.clients.Add(1))
+	if ok, _ := r.hasCapacity(n, conn); !ok || !proxied.Trusted(conn, r.cfg.ProxyProtocolFrom) {
+		r.assign(conn, at, n)
+		return
+	}
+	r.handshake(func(ctx context.Context) {
+		client, err := proxied.Accept(ctx, conn)
+		if err == nil {
+			r.assign(client, at, n)
+			return
+		}
+		r.clients.Add(-1)
+		_ = conn.Close()
+		if l := r.loops[0]; !errors.Is(err, io.EOF) && !errors.Is(err, context.Canceled) { // a TCP health check sends nothing
+			l.post(func() {
+				l.warn("client refused: no valid PROXY protocol header", "from", clientAddr(conn), "error", err)
+			})
+		}
+	})
+}
+
+// handshake runs f on a goroutine, so that a slow client does not delay the acceptor.
+func (r *Router) handshake(f func(context.Context)) {
+	r.accepting.Add(1)
+	r.spawn(func(context.Context) {
+		defer r.accepting.Done()
+		ctx, cancel := context.WithTimeout(r.handshakes, handshakeTimeout)
+		defer cancel()
+		f(ctx)
+	})
+}
+
+// assign passes the n-th client to an event loop or rejects it. A few extra connections beyond maxclients are reserved for operators;
+// session.allowed restricts their commands.
+func (r *Router) assign(conn net.Conn, at listener, n int) {
+	ok, reserved := r.hasCapacity(n, conn)
 	if !ok {
 		if at.tls == nil { // a TLS client cannot read a plaintext error
 			_ = conn.SetWriteDeadline(time.Now().Add(time.Second))
@@ -81,11 +117,7 @@ func (r *Router) admit(conn net.Conn, at listener) {
 		s.begin(conn)
 		return
 	}
-	r.accepting.Add(1)
-	r.spawn(func(context.Context) {
-		defer r.accepting.Done()
-		ctx, cancel := context.WithTimeout(r.handshakes, handshakeTimeout)
-		defer cancel()
+	r.handshake(func(ctx context.Context) {
 		conn, err := r.handshakeLimit.Accept(ctx, conn, at.tls)
 		if err != nil {
 			r.clients.Add(-1)

@@ -18,6 +18,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"net"
+	"net/netip"
 	"reflect"
 	"runtime"
 	"slices"
@@ -79,6 +80,8 @@ type Config struct {
 	// TLS applies to TLSListener, or to all TCP listeners if OnlyTLS is set.
 	TLS     *tls.Config
 	OnlyTLS bool
+	// ProxyProtocolFrom lists the networks whose connections may start with a PROXY protocol header.
+	ProxyProtocolFrom []netip.Prefix
 	// Unix is the path of an optional Unix socket.
 	Unix string
 	// UnixListener, if non-nil, is used instead of calling ListenUnix.

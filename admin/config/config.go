@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -37,6 +38,8 @@ type Config struct {
 	ReloadSocket string
 	// ClusterAddr and SentinelAddr are optional listen addresses for Redis Cluster and Sentinel clients.
 	ClusterAddr, SentinelAddr string
+	// ProxyProtocolFrom lists the networks of the load balancers that may send a PROXY protocol header.
+	ProxyProtocolFrom []netip.Prefix
 	// TLS configures the node's certificate and the listeners that use it.
 	TLS TLS
 	// The advertised addresses are the ones that clients and other nodes dial.

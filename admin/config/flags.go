@@ -3,6 +3,7 @@ package config
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"os"
 	"strconv"
 	"strings"
@@ -127,6 +128,8 @@ func fields() []field {
 		text("reload-socket", "Path of a Unix socket for codis node reload; the systemd unit sets it", "none", func(c *Config) *string { return &c.ReloadSocket }),
 		text("cluster-addr", "Additional listen address for Redis Cluster clients", "none", func(c *Config) *string { return &c.ClusterAddr }),
 		text("sentinel-addr", "Listen address for Sentinel clients", "none", func(c *Config) *string { return &c.SentinelAddr }),
+		{name: "proxy-protocol-from", usage: "Accept the PROXY protocol (v1 and v2) on the client ports from load balancers at these comma-separated IP addresses or CIDR ranges", fallback: "none",
+			set: func(c *Config, v string) (err error) { c.ProxyProtocolFrom, err = networks(v); return err }},
 		text("peer-addr", "Listen address for other nodes", "client port + 10000", func(c *Config) *string { return &c.PeerAddr }),
 		text("http-addr", "Listen address for the dashboard, HTTP API, health checks and metrics", "client port + 20000", func(c *Config) *string { return &c.HTTPAddr }),
 		text("advertise-addr", "Client address to advertise to clients and other nodes", "--addr", func(c *Config) *string { return &c.AdvertiseAddr }),
@@ -192,6 +195,21 @@ func yesNo(v string) (bool, error) {
 		return false, nil
 	}
 	return false, fmt.Errorf("%q is neither yes nor no", v)
+}
+
+// networks parses a list of IP addresses and CIDR ranges.
+func networks(v string) (list []netip.Prefix, err error) {
+	for _, item := range splitList(v) {
+		network, err := netip.ParsePrefix(item)
+		if addr, addrErr := netip.ParseAddr(item); addrErr == nil {
+			network, err = addr.Unmap().Prefix(addr.Unmap().BitLen())
+		}
+		if err != nil || network.Addr().Is4In6() {
+			return nil, fmt.Errorf("%q is not an IP address or a CIDR range, such as 10.0.0.9 or 10.0.1.0/24", item)
+		}
+		list = append(list, network)
+	}
+	return list, nil
 }
 
 func splitList(v string) []string {

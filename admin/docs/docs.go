@@ -34,7 +34,7 @@ type Page struct {
 
 // order is the table of contents. Names appear in URLs, so released ones must not change.
 var order = []string{
-	"operating", "tutorial", "architecture", "setup", "kubernetes", "external", "managed", "configuration", "nodes", "security", "tls", "rotation", "migration", "colocation", "failover", "restarts", "journal", "kept", "upgrade", "backup", "rewind", "sites",
+	"operating", "tutorial", "architecture", "setup", "kubernetes", "external", "managed", "configuration", "nodes", "security", "tls", "balancer", "rotation", "migration", "colocation", "failover", "restarts", "journal", "kept", "upgrade", "backup", "rewind", "sites",
 	"monitoring", "load", "memory", "cache", "troubleshooting", "problems", "recovery", "codis3", "clients", "guarantees", "exceptions", "redis", "scripts", "modules", "commands", "api", "metrics", "figures", "releases", "contributing",
 }
 

@@ -295,7 +295,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	c := router.Config{
 		NodeID: n.store.ID(), Addr: n.Config.Addr, Unix: n.Config.Unix, Host: host, Zone: n.Config.Zone,
 		Password: n.Config.Password, AdminPassword: n.Config.AdminPassword, Version: n.Config.Version, Loops: n.Config.Loops, Logger: n.log, Listener: p.Client, UnixListener: p.Unix,
-		ClusterListener: p.Cluster, SentinelListener: p.Sentinel,
+		ClusterListener: p.Cluster, SentinelListener: p.Sentinel, ProxyProtocolFrom: n.Config.ProxyProtocolFrom,
 		Clock: n.platform.Clock, LeaseUntil: n.store.LeaseUntil, Acked: ops.Acked,
 		AskNodes: n.store.AskLeaseholders, PollNodes: n.store.PollNodes, Lapsed: n.store.Lapsed, State: n.store.State, Propose: n.store.Propose,
 		TLSListener: p.TLS, OnlyTLS: n.Config.OnlyTLS(), ScriptFile: filepath.Join(n.Config.Dir, "scripts.json"), Colocate: ops.Colocate,
