@@ -33,6 +33,8 @@ type Presence struct {
 	// ClusterAddr and SentinelAddr are the addresses of the node's cluster-mode and Sentinel ports, or empty.
 	ClusterAddr  string `json:"cluster_addr,omitempty"`
 	SentinelAddr string `json:"sentinel_addr,omitempty"`
+	// Hosts lists the client hosts that Sentinel ports must keep assigned to the node, separated by spaces.
+	Hosts string `json:"hosts,omitempty"`
 }
 
 // presenceInterval is the timeout of a long poll.
@@ -77,7 +79,11 @@ func (ps *presenceService) servePresence(ctx context.Context, _ redcon.Conn, arg
 }
 
 func (ps *presenceService) watch(ctx context.Context, notify func(map[string]Presence)) {
-	w := presences{notify: notify, at: map[string]Presence{}}
+	w := presences{at: map[string]Presence{}, unpolled: map[string]bool{}, notify: func(at map[string]Presence) {
+		if ctx.Err() == nil { // the members have not left just because the watch ends
+			notify(at)
+		}
+	}}
 	changed, stop := ps.table.subscribe()
 	defer stop()
 	var watching sync.WaitGroup
@@ -85,13 +91,18 @@ func (ps *presenceService) watch(ctx context.Context, notify func(map[string]Pre
 	ends := map[string]context.CancelFunc{}
 	for {
 		members := ps.state().Nodes
+		w.mu.Lock()
 		for id := range members {
 			if ends[id] == nil {
+				if w.unpolled != nil {
+					w.unpolled[id] = true
+				}
 				ctx, end := context.WithCancel(ctx)
 				ends[id] = end
 				watching.Go(func() { ps.watchNode(ctx, id, &w) })
 			}
 		}
+		w.mu.Unlock()
 		maps.DeleteFunc(ends, func(id string, end context.CancelFunc) bool {
 			_, member := members[id]
 			if !member {
@@ -110,20 +121,26 @@ func (ps *presenceService) watch(ctx context.Context, notify func(map[string]Pre
 // presences holds the presence of each reachable member.
 type presences struct {
 	notify func(map[string]Presence)
-	mu     sync.Mutex // guards the at field and serializes calls to notify
+	mu     sync.Mutex // guards the fields below and serializes calls to notify
 	at     map[string]Presence
+	// unpolled holds the members that the first notification waits for, and is nil afterwards. A partial list would direct clients
+	// away from healthy nodes.
+	unpolled map[string]bool
 }
 
 func (w *presences) set(id string, p Presence, there bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if was, known := w.at[id]; known == there && was == p {
+	if was, known := w.at[id]; known == there && was == p && w.unpolled == nil {
 		return
 	}
 	if w.at[id] = p; !there {
 		delete(w.at, id)
 	}
-	w.notify(maps.Clone(w.at))
+	if delete(w.unpolled, id); len(w.unpolled) == 0 {
+		w.unpolled = nil
+		w.notify(maps.Clone(w.at))
+	}
 }
 
 // watchNode long-polls one node. A broken connection is redialed once before the node counts as down.

@@ -33,6 +33,9 @@ type listener struct {
 
 // accept distributes new clients over the loops. It retries after errors, such as descriptor exhaustion.
 func (r *Router) accept(ctx context.Context, ln listener) {
+	if ln.port == sentinelPort && r.cfg.PinHosts != nil {
+		r.spawn(r.pinHosts)
+	}
 	warned := time.Time{}
 	for {
 		// A burst must not outrun the loops, or an operator who connects at its end finds the reserve full.

@@ -1,12 +1,16 @@
 package router
 
 import (
+	"context"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
+	"codis/raftstore/period"
 	"codis/router/command"
 	"codis/router/door"
 	"codis/router/resp"
@@ -31,7 +35,19 @@ func (e portKind) mode() string { return [...]string{"standalone", "cluster", "s
 type nodes struct {
 	*door.Nodes
 	version uint64
+	// settled is when Sentinel clients may learn of the list.
+	settled time.Time
+	// announced is closed once the loops have been notified of the list. It is nil for the initial, empty list.
+	announced chan struct{}
 }
+
+const (
+	// switchDelay is the time that a stopping node gets to close its busy connections between requests (COMMANDS D8). It is below
+	// 100 ms, a common timeout for Sentinel queries.
+	switchDelay = 50 * time.Millisecond
+	// maxPinnedHosts bounds the list that each node sends to the others.
+	maxPinnedHosts = 4096
+)
 
 // discovery is a session's state on the cluster-mode and Sentinel ports.
 type discovery struct {
@@ -46,14 +62,78 @@ func (r *Router) SetNodes(list []door.Node) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	before := r.nodes.Load()
-	now := &nodes{door.NewNodes(list), before.version + 1}
-	if now.Equal(before.Nodes) {
-		return
+	now := &nodes{door.NewNodes(list), before.version, before.settled, make(chan struct{})}
+	if !now.Equal(before.Nodes) {
+		now.version++
+	}
+	if now.Len() < before.Len() {
+		now.settled = time.Now().Add(switchDelay)
 	}
 	r.nodes.Store(now)
-	for _, l := range r.loops {
-		l.post(func() { l.announceSwitches(before.Nodes, now.Nodes) })
+	if r.stopped {
+		return
 	}
+	announce := func() {
+		for _, l := range r.loops {
+			l.post(func() { l.announceSwitches(before.Nodes, now.Nodes) })
+		}
+		close(now.announced)
+	}
+	if before.announced == nil {
+		announce()
+		return
+	}
+	r.spawn(func(ctx context.Context) {
+		<-before.announced
+		r.sleep(ctx, time.Until(now.settled))
+		announce()
+	})
+}
+
+// pinHosts keeps Config.PinHosts up to date. It checks soon after a client connects or the node list changes, because a restarting node
+// can be back within a second.
+func (r *Router) pinHosts(ctx context.Context) {
+	var pinned string
+	var seen [2]uint64
+	for ticks := 0; r.sleep(ctx, period.Left(time.Now(), tickInterval)); ticks++ {
+		changes := [2]uint64{uint64(r.nextLoop.Load()), r.nodes.Load().version}
+		if changes == seen && ticks%rateTicks != 0 {
+			continue
+		}
+		seen = changes
+		if hosts := r.ownHosts(ctx); hosts != pinned {
+			pinned = hosts
+			r.cfg.PinHosts(hosts)
+		}
+	}
+}
+
+// ownHosts returns the hosts that are both assigned and connected to this node (COMMANDS D7). It returns none while several nodes are
+// down: otherwise the first node to serve after an outage would keep all clients.
+func (r *Router) ownHosts(ctx context.Context) string {
+	r.mu.Lock()
+	members, now := r.state.Nodes, r.nodes.Load()
+	r.mu.Unlock()
+	down := -now.Len()
+	for _, member := range members {
+		if member.Site == members[r.cfg.NodeID].Site {
+			down++
+		}
+	}
+	connected := map[string]bool{}
+	collect := func(l *loop) {
+		for _, s := range l.sessions {
+			if s.discovery.port == clientPort {
+				connected[s.host()] = true
+			}
+		}
+	}
+	if down > 1 || r.eachLoop(ctx, collect) != nil {
+		return ""
+	}
+	maps.DeleteFunc(connected, func(host string, _ bool) bool { return now.NodeFor(host).ID != r.cfg.NodeID })
+	hosts := slices.Sorted(maps.Keys(connected))
+	return strings.Join(hosts[:min(len(hosts), maxPinnedHosts)], " ")
 }
 
 // intercept handles the commands that are specific to the session's port.
@@ -153,11 +233,20 @@ func (d *discovery) sentinel(s *session, args [][]byte) {
 	if len(args) == 3 {
 		s.l.r.masterNames.note(string(args[2]))
 	}
-	reply := s.l.r.nodes.Load().Sentinel(s.l.r.cfg.NodeID, s.host(), args)
+	r, now := s.l.r, s.l.r.nodes.Load()
+	reply := now.Sentinel(r.cfg.NodeID, s.host(), args)
 	if reply == nil {
 		reply = s.nullArray()
 	}
-	s.respondAs(nil, reply)
+	if !time.Now().Before(now.settled) {
+		s.respondAs(nil, reply)
+		return
+	}
+	reply = s.protocol.AppendAs(nil, reply)
+	s.inBackground(&codisCommand, func(ctx context.Context) []byte {
+		r.sleep(ctx, time.Until(now.settled))
+		return reply
+	})
 }
 
 // host returns the host part of the client's address.
@@ -170,7 +259,7 @@ func (s *session) host() string {
 func (l *loop) announceSwitches(before, now *door.Nodes) {
 	names := l.r.masterNames.all()
 	for _, s := range l.sessions {
-		if s.discovery.port != sentinelPort {
+		if s.discovery.port != sentinelPort || !s.subs.active() {
 			continue
 		}
 		for _, name := range names {

@@ -4,7 +4,9 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"time"
 
+	"codis/raftstore/topology"
 	"codis/router/door"
 	"codis/router/resp/resptest"
 )
@@ -101,4 +103,45 @@ func TestSentinelAnnouncesSwitch(t *testing.T) {
 	all.wantNext("*4\r\n" + bulk("pmessage") + bulk("*") + text)
 	none.wantNoReply()
 	by.wantReply("*3\r\n"+bulk("unsubscribe")+bulk("+switch-master")+":0\r\n", "UNSUBSCRIBE")
+}
+
+// TestSentinelDelaysDeparture checks rule D8 for both queries and subscribers, and that pinning a host redirects no cluster-mode client.
+func TestSentinelDelaysDeparture(t *testing.T) {
+	t.Parallel()
+	r, cluster, sentinel := newDiscoveryRouter(t)
+	stays, leaves := door.Node{ID: "n1", Addr: "127.0.0.1:1", ClusterAddr: cluster}, door.Node{ID: "n2", Addr: "127.0.0.1:2", Hosts: "127.0.0.1"}
+	query, subscriber := dialAddr(t, sentinel), dialAddr(t, sentinel)
+	for i, learn := range []func() string{subscriber.read, func() string { return query.do("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "m") }} {
+		r.SetNodes([]door.Node{stays, leaves})
+		query.wantReply("*2\r\n"+bulk("127.0.0.1")+bulk("2"), "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "m")
+		if i == 0 {
+			waitInflight(t, r, 0)
+			subscriber.do("SUBSCRIBE", "+switch-master")
+		}
+		start := time.Now()
+		r.SetNodes([]door.Node{stays})
+		if got := learn(); !strings.HasSuffix(got, "1\r\n") || time.Since(start) < switchDelay {
+			t.Errorf("got %q after %v", got, time.Since(start))
+		}
+	}
+	inCluster := dialAddr(t, cluster)
+	inCluster.wantReply("+OK\r\n", "SET", "k", "v")
+	stays.Hosts = "127.0.0.1"
+	r.SetNodes([]door.Node{stays})
+	inCluster.wantReply("+OK\r\n", "SET", "k", "v")
+}
+
+func TestFirstNodeAfterOutagePinsNoHosts(t *testing.T) {
+	t.Parallel()
+	for want, members := range map[string]map[string]topology.Node{
+		"127.0.0.1": {"n1": {}, "n2": {}, "n3": {Site: "west"}},
+		"":          {"n1": {}, "n2": {}, "n3": {}},
+	} {
+		r := newRouter(t, Config{NodeID: "n1"}, &topology.State{Nodes: members})
+		r.SetNodes([]door.Node{{ID: "n1", Addr: r.Addr()}})
+		dialWire(t, r).do("PING")
+		if got := r.ownHosts(t.Context()); got != want {
+			t.Errorf("members %v: got %q, want %q", members, got, want)
+		}
+	}
 }

@@ -119,6 +119,8 @@ type Config struct {
 	PollNodes func(ctx context.Context, query ...string) iter.Seq[[]byte]
 	// Lapsed, if non-nil, returns the IDs of the nodes that are known to have lost their lease.
 	Lapsed func() []string
+	// PinHosts, if non-nil, is called with each new value of this node's door.Node.Hosts, which all nodes need. It must not block.
+	PinHosts func(hosts string)
 	// ScriptFile, if set, is the file that keeps the script cache from Stop to the next Start.
 	ScriptFile string
 	// TraceSample selects on average one in this many forwarded requests for Trace. Zero disables tracing. Trace runs on the loops

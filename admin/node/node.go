@@ -74,6 +74,8 @@ type Node struct {
 	rotator    *rotation.Rotator
 	configured atomic.Pointer[config.Config] // as of the last reload
 	serving    atomic.Bool                   // set once the router is running
+	// withdrawn is set once the node has announced its shutdown to the others.
+	withdrawn atomic.Bool
 	// certificate is nil if no TLS certificate is configured.
 	certificate *secure.Certificate
 	badTLS      atomic.Pointer[error] // the last error of checkTLS
@@ -295,7 +297,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	c := router.Config{
 		NodeID: n.store.ID(), Addr: n.Config.Addr, Unix: n.Config.Unix, Host: host, Zone: n.Config.Zone,
 		Password: n.Config.Password, AdminPassword: n.Config.AdminPassword, Version: n.Config.Version, Loops: n.Config.Loops, Logger: n.log, Listener: p.Client, UnixListener: p.Unix,
-		ClusterListener: p.Cluster, SentinelListener: p.Sentinel, ProxyProtocolFrom: n.Config.ProxyProtocolFrom,
+		ClusterListener: p.Cluster, SentinelListener: p.Sentinel, PinHosts: n.announce, ProxyProtocolFrom: n.Config.ProxyProtocolFrom,
 		Clock: n.platform.Clock, LeaseUntil: n.store.LeaseUntil, Acked: ops.Acked,
 		AskNodes: n.store.AskLeaseholders, PollNodes: n.store.PollNodes, Lapsed: n.store.Lapsed, State: n.store.State, Propose: n.store.Propose,
 		TLSListener: p.TLS, OnlyTLS: n.Config.OnlyTLS(), ScriptFile: filepath.Join(n.Config.Dir, "scripts.json"), Colocate: ops.Colocate,
@@ -326,7 +328,8 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 	n.onStop("leadership", n.handOver)
 	n.startPresence()
 	n.onStop("readiness", func(ctx context.Context) error {
-		n.store.SetPresence(func() raftstore.Presence { return raftstore.Presence{} })
+		n.withdrawn.Store(true)
+		n.announce("")
 		if !errors.Is(n.store.Err(), raftstore.ErrRestart) { // a node without a store serves nothing, so it should return immediately
 			r.Drain(ctx)
 		}

@@ -1,5 +1,5 @@
 // Package door implements node discovery for Redis Cluster and Sentinel clients: it builds the replies to CLUSTER and SENTINEL. Any
-// node serves any key, so the replies only need to balance the clients and omit unavailable nodes (rules D1 to D6 in COMMANDS.md).
+// node serves any key, so the replies only need to balance the clients and omit unavailable nodes (rules D1 to D8 in COMMANDS.md).
 // The package does no I/O; the router supplies the node list and the requests.
 package door
 
@@ -9,6 +9,7 @@ import (
 	"encoding/hex"
 	"net"
 	"slices"
+	"strings"
 )
 
 // Node is one node that serves clients.
@@ -17,6 +18,8 @@ type Node struct {
 	// Addr is the main client address. ClusterAddr and SentinelAddr are the optional addresses for Redis Cluster and Sentinel
 	// clients.
 	Addr, ClusterAddr, SentinelAddr string
+	// Hosts lists the client hosts that stay assigned to the node, separated by spaces.
+	Hosts string
 }
 
 // name returns the node's ID in the format of Redis Cluster and Sentinel: 40 hexadecimal digits.
@@ -29,19 +32,28 @@ func (n Node) name() string {
 type Nodes struct {
 	// all is sorted by ID. cluster is the subset that has a ClusterAddr.
 	all, cluster []Node
+	// pinned maps a host to the nodes that list it in Hosts.
+	pinned map[string][]Node
 }
 
 // NewNodes returns the set of the listed nodes. It takes ownership of list.
 func NewNodes(list []Node) *Nodes {
 	slices.SortFunc(list, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
-	n := &Nodes{all: list}
-	for _, node := range list {
+	n := &Nodes{all: list, pinned: map[string][]Node{}}
+	for i, node := range list {
+		list[i].Hosts = "" // Equal ignores them
+		for host := range strings.FieldsSeq(node.Hosts) {
+			n.pinned[host] = append(n.pinned[host], list[i])
+		}
 		if node.ClusterAddr != "" {
 			n.cluster = append(n.cluster, node)
 		}
 	}
 	return n
 }
+
+// Len returns the number of nodes.
+func (n *Nodes) Len() int { return len(n.all) }
 
 // Equal reports whether both sets have the same nodes and addresses.
 func (n *Nodes) Equal(other *Nodes) bool { return slices.Equal(n.all, other.all) }

@@ -18,11 +18,15 @@ const AnyMaster = "mymaster"
 const SwitchChannel = "+switch-master"
 
 // NodeFor returns the node assigned to a client host, or the zero Node if there are none. It uses rendezvous hashing, so all nodes
-// agree, and few hosts are reassigned when a node joins or leaves.
+// agree, and few hosts are reassigned when a node joins or leaves. A host that is in a node's Hosts stays there.
 func (n *Nodes) NodeFor(host string) Node {
 	var best Node
 	var most [sha1.Size]byte
-	for _, node := range n.all {
+	candidates := n.pinned[host]
+	if candidates == nil {
+		candidates = n.all
+	}
+	for _, node := range candidates {
 		if rank := sha1.Sum([]byte(node.ID + "\x00" + host)); slices.Compare(rank[:], most[:]) > 0 {
 			best, most = node, rank
 		}
