@@ -3,7 +3,7 @@
 VERSION     ?=
 STATICCHECK := go run honnef.co/go/tools/cmd/staticcheck@v0.8.2
 TOOLS       := ./testdata/lab ./testdata/lab/inuse ./testdata/lab/inuse/serve ./testdata/lab/launch ./testdata/lab/ledger ./testdata/lab/ports ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/driver ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire \
-	./testdata/metricstest ./testdata/runner ./testdata/typecheck ./testdata/sim/model ./testdata/sim/network
+	./testdata/clients/balancer ./testdata/clients/balancer/go-client ./testdata/metricstest ./testdata/runner ./testdata/typecheck ./testdata/sim/model ./testdata/sim/network
 PACKAGES    := ./... $(TOOLS)
 FUZZTIME    ?= 20s
 SCALE       ?= 2000000,20000000,mixed:2000000
@@ -103,7 +103,7 @@ bench-migrate: build deps ## Benchmark slot migration against a MIGRATE loop and
 	go run ./testdata/benchmigrate --codis bin/codis --valkey bin/servers/valkey-9/redis-server $(ARGS)
 	test -z "$(SCALE)" || go run ./testdata/benchmigrate --codis bin/codis --valkey bin/servers/valkey-9/redis-server --scale $(SCALE) $(ARGS)
 
-clients: build deps ## Test client libraries during migrations and a failover (needs npm and micromamba): ONLY="celery ioredis"
+clients: build deps ## Test client libraries during migrations, a failover, and failures behind HAProxy (needs npm and micromamba): ONLY="celery ioredis"
 	python3 -uB testdata/clients/run.py $(ONLY)
 
 chaos: build deps newer-server ## Inject faults under a recorded load: ARGS="-scenario outage -seeds 20", ARGS="-duration 10m -seed 7 -v"

@@ -1,3 +1,5 @@
 // Only `make clients` installs these packages.
 declare module "bull";
 declare module "bullmq";
+declare module "ioredis";
+declare module "redis";

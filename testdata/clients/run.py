@@ -2,10 +2,11 @@
 """run.py [NAME ...]: tests client libraries with their default options, each on its own cluster in use.
 
 Each starts on three groups, and runs through migrations, switchovers and a failover without any command for its keys.
-NAME/growing starts on one group instead.
+NAME/growing starts on one group instead. The test "balancer" injects failures behind HAProxy.
 """
 
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -20,6 +21,7 @@ from cluster import Cluster, wait_for
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 CACHE = ROOT / "bin/clients"
+CODIS = os.getenv("CODIS", ROOT / "bin/codis")
 
 # Name: runtime, program, number of workers.
 APPLICATIONS = {
@@ -116,10 +118,26 @@ def test_driver(cluster, command):
     return report
 
 
+def test_balancer(command):
+    subprocess.run([ROOT / "testdata/install.sh", "haproxy"], check=True)
+    node = prepare("node", "balancer/node-client.mjs")
+    clients = {
+        "go-redis": prepare("go", "balancer/go-client"),
+        "ioredis": [*node, "ioredis"],
+        "node-redis": [*node, "node-redis"],
+        "redis-py": prepare("python", "balancer/python_client.py"),
+    }
+    args = [f"{name}={shlex.join(map(str, client))}" for name, client in clients.items()]
+    env = os.environ | {"PATH": os.environ["PATH"] + ":/usr/sbin"}
+    assert subprocess.call([*command, "-codis", CODIS, *args], env=env) == 0, "see the errors above"
+    return ", ".join(clients)
+
+
 def main():
     tests = {name: (test_application, *row) for name, row in APPLICATIONS.items()}
     tests |= {f"{name}/growing": (test_growing, *row) for name, row in APPLICATIONS.items()}
     tests |= {name: (test_driver, *row) for name, row in DRIVERS.items()}
+    tests["balancer"] = (test_balancer, "go", "balancer")
     if unknown := set(sys.argv[1:]) - set(tests):
         return f"unknown test {', '.join(unknown)}; choose from {', '.join(tests)}"
     os.environ["PYTHONUNBUFFERED"] = "1"
@@ -130,9 +148,12 @@ def main():
         print(name)
         try:
             command = prepare(runtime, program)
+            if test is test_balancer:  # starts its own clusters
+                print("    ok:", test(command))
+                continue
             # A growing cluster starts with all its data on one group. A failover may lose writes of the background load.
             flags = ["-maxmemory", str(96 << 20), "-fill", "16"] if test is test_growing else ["-check=false"]
-            with closing(Cluster(serve, os.getenv("CODIS", ROOT / "bin/codis"), *flags)) as cluster:
+            with closing(Cluster(serve, CODIS, *flags)) as cluster:
                 os.environ["ADDR"] = cluster.addr
                 print("    ok:", test(cluster, command, *options))
         except (AssertionError, subprocess.CalledProcessError) as error:
