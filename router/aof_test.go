@@ -29,7 +29,7 @@ func appendDocumented(args []string, docs []resp.Reply, random *rand.Rand, key, 
 		if slices.Contains(docField(doc, "flags").Strings(), "optional") && random.IntN(3) > 0 {
 			continue
 		}
-		if token := docField(doc, "token").Text(); token != "" && token != args[len(args)-1] { // XDELEX documents IDS twice
+		if token := docField(doc, "token").Text(); token != "" {
 			args = append(args, token)
 		}
 		switch kind, name, nested := docField(doc, "type").Text(), docField(doc, "name").Text(), docField(doc, "arguments").Array; {
@@ -47,7 +47,7 @@ func appendDocumented(args []string, docs []resp.Reply, random *rand.Rand, key, 
 			args = append(args, pick("AND", "OR", "XOR", "NOT"))
 		case name == "encoding":
 			args = append(args, "u8")
-		case strings.Contains(args[0], "lex"):
+		case strings.Contains(args[0], "bylex"):
 			args = append(args, "[1")
 		case name == "vector": // its documentation omits the dimension
 			args = append(args, "2", "1", "2")

@@ -121,6 +121,10 @@ func (s *session) dispatchOther(args [][]byte) {
 	case string(name) == attackVerb || string(name) == attackHeader:
 		s.l.warn("possible cross-protocol attack: received an HTTP request on the client port, connection closed", "client", s.addr)
 		s.abort()
+	case string(name) == "proxy" && s.used.Requests == 0 && len(args) > 1 && (bytes.HasPrefix(args[1], []byte("TCP")) || string(args[1]) == "UNKNOWN"):
+		s.l.warn("client closed: PROXY protocol header from an address that --proxy-protocol-from does not list", "client", s.addr)
+		s.respond(nil, command.AppendUnknown(nil, args))
+		s.close() // the client would take this reply for that to its first request
 	case string(name) == peerCommand: // a joining node has the cluster secret but no password
 		s.admin(args)
 	case s.unconfirmed() && bytes.HasPrefix(name, []byte(adminPrefix)):

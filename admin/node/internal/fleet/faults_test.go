@@ -136,7 +136,7 @@ func TestManagedScaleRunsMigrationChecks(t *testing.T) {
 	addr := s.Nodes["n1"].Addr
 	s.Run("scale --groups 1 --replicas 0")
 	nodetest.Do(t, addr, "CODIS.CONFIG", "SET", "colocate", "suggest")
-	nodetest.Do(t, addr, "SUNIONSTORE", "queue:a", "queue:b")
+	nodetest.Do(t, addr, "SUNIONSTORE", "queue:a", "queue:a", "queue:b")
 	nodetest.WaitResult(t, addr, "would separate keys", "CODIS.SCALE", "GROUPS", "2", "DRYRUN")
 	s.Run("scale --groups 2 --separate")
 	// Give group 1 an orphaned key in a slot that it would receive.
