@@ -100,6 +100,8 @@ type backend struct {
 	users   scriptUsers
 	// isRedis is set once the connection is open, unless the server is Valkey.
 	isRedis bool
+	// version is the server's version, once the connection is open.
+	version string
 	// transacts is set if the server permits MULTI and EXEC on this connection.
 	transacts bool
 	// events is the notify-keyspace-events value that this pub/sub connection has set on the server.

@@ -72,7 +72,7 @@ func (b *backend) connect(ctx context.Context, opts resp.ClientOptions, withScri
 	}
 	return b.l.take(conn, func(c socket) poll.Handler {
 		b.srv.noteRoundTrip(roundTrip)
-		b.markers.echoes, b.isRedis = replies[3].Err() == nil, info["valkey_version"] == ""
+		b.markers.echoes, b.isRedis, b.version = replies[3].Err() == nil, info["valkey_version"] == "", info["redis_version"]
 		b.opened(c)
 		return b
 	})

@@ -13,7 +13,7 @@ import (
 // staleTake is the time after which a client that has half-closed its connection is assumed to have given up.
 const staleTake = int64(500 * time.Millisecond)
 
-// sendTake sends the non-blocking command for an entry. It calls done once, with a nil reply if there is none and the client can go on waiting.
+// sendTake sends the non-blocking command for an entry. It calls done once, with a nil reply if there is none and the client can keep waiting.
 func (w *blocked) sendTake(e *waitEntry, done func(reply []byte)) {
 	if w.streams != nil && slices.ContainsFunc(w.entries, func(other *waitEntry) bool { return other.queue.slot != e.queue.slot }) {
 		w.readStreams(done)
@@ -52,7 +52,7 @@ func (w *blocked) sendTake(e *waitEntry, done func(reply []byte)) {
 	})
 }
 
-// leaveHung lets a client go on with its keys in other groups while its take waits for a hung server.
+// leaveHung lets a client continue with its keys in other groups while its take waits for a hung server.
 func (w *blocked) leaveHung() {
 	if w.leaveTake != nil && w.takingAt.hung && w.spansGroups() {
 		w.leaveTake()

@@ -44,10 +44,16 @@ func (s *session) composes(r *affinity.Request) bool {
 	return t.Limits.SplitBatches && r.Spreads()
 }
 
+// looksMalformed reports whether a request is not composed only because of its syntax. It gets no rule unless a server accepts that.
+func (s *session) looksMalformed(r *affinity.Request) bool {
+	return (r.Cmd.Name == "xread" && !r.Spreads() || r.Cmd.Name == "copy" && r.Cmd.Option(r.Args, "") > 0) && s.l.table.Limits.SplitBatches && !s.hasDone(composeStep)
+}
+
 // compose runs a request whose keys are in several slots.
 func (s *session) compose(cmd *command.Command, args [][]byte, frame []byte) (taken bool) {
 	l := s.l
-	c, taken := s.newComposition(cmd, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys})
+	r := &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys}
+	c, taken := s.newComposition(cmd, r)
 	if c == nil {
 		return taken
 	}
@@ -62,6 +68,11 @@ func (s *session) compose(cmd *command.Command, args [][]byte, frame []byte) (ta
 		return false
 	}
 	if cmd.Name == "rename" || cmd.Name == "renamenx" {
+		if b, err := c.servers[1].ready(s.poolKey()); err == nil && !s.hasDone(cmd.Name) { // a stalled destination must not tie up the source's connections
+			resume := s.awaitStep(cmd.Name)
+			b.request([]byte(pingFrame), func([]byte) { resume() }).setup = true
+			return false
+		}
 		var err error
 		if c.source, err = c.servers[0].acquireDedicated(s); err == errNoDedicated {
 			return s.awaitDedicated(cmd)
@@ -73,6 +84,7 @@ func (s *session) compose(cmd *command.Command, args [][]byte, frame []byte) (ta
 	c.q = s.suspend(cmd, requestBackground)
 	c.enter(args, nil)
 	call := newCall(cmd, args, l.keys)
+	call.ValidateOnly = s.looksMalformed(r)
 	c.run(call, func(reply []byte) {
 		if reply == nil {
 			s.redo(c.q, resp.AppendCommandStrings(nil, call.Args...), composeStep)
@@ -85,8 +97,7 @@ func (s *session) compose(cmd *command.Command, args [][]byte, frame []byte) (ta
 
 // composes reports whether a queued command on several slots can run just before its transaction, which then must only read.
 func (tx *transaction) composes(r *affinity.Request) bool {
-	return r.Cmd.Flags.Has(command.FlagReadonly) && r.DB == tx.owner.db && tx.owner.composes(r) && r.Cmd.Option(r.Args, "block") == 0 &&
-		!slices.ContainsFunc(tx.commands, func(c queued) bool { return isWrite(c.cmd) })
+	return r.Cmd.Flags.Has(command.FlagReadonly) && r.DB == tx.owner.db && tx.owner.composes(r) && r.Cmd.Option(r.Args, "block") == 0 && !tx.writes
 }
 
 // placeComposed is like place for such a command. It needs no slot if the transaction is split.
@@ -268,7 +279,7 @@ func (c *composition) newPart(step compose.Step, size int, done func(reply []byt
 		return nil, nil
 	}
 	q = l.newRequest(nil, uint8(cmd.Family))
-	q.origin, q.needsLease, q.readonly, q.values = s, c.q.needsLease, !isWrite(cmd), 1
+	q.origin, q.needsLease, q.readonly, q.values = s, c.q.needsLease, !isWrite(cmd) || step.IsValidation(), 1
 	l.enter(q, int(c.slots[step.Key]))
 	return b, q
 }

@@ -136,6 +136,15 @@ func TestReadsAcrossGroupsWriteNothing(t *testing.T) {
 	}
 }
 
+func TestUnconfirmedStoreIsApplied(t *testing.T) {
+	t.Parallel()
+	r, _ := newCluster(t, 2, Config{}, "durability-replicas", "1", "durability-timeout", "10ms")
+	w, from, to := dialWire(t, r), keysOf(r, 1, 1, "a")[0], keysOf(r, 2, 1, "b")[0]
+	w.do("SADD", from, "m")
+	w.wantPrefix(unconfirmedPrefix, "SUNIONSTORE", to, from)
+	w.wantReply(":1\r\n", "SCARD", to)
+}
+
 func TestLargeOperandsNeedARule(t *testing.T) {
 	c := newSpread(t)
 	c.same("EVAL", "for i = 1, 100 do redis.call('sadd', KEYS[1], i .. string.rep('x', 100000)) end", "1", c.args("$1")[0])
@@ -185,6 +194,7 @@ func TestSplitRuleCoversRenameAndCopy(t *testing.T) {
 	c := newSpread(t)
 	c.run("RENAME $1 $2; COPY $1 $2; HSET $1 f v; EXPIRE $1 999; SET $2 old; RENAMENX $1 $2; COPY $1 $2; GET $2; COPY $1 $2 REPLACE; PERSIST $2")
 	c.run("RENAMENX $1 $3; PERSIST $3; RENAME $3 $2; TTL $2; HGETALL $2; EXISTS $1 $3")
+	c.run("COPY $2 $1 bogus; XREAD STREAMS $1 $2 0 0 0; XREAD bogus STREAMS $1 $2 0 0")
 	c.routed.wantPrefix("-CROSSSLOT", c.args("RENAME $2 other")...)
 
 	// Each increment is either renamed or still in the source.

@@ -220,7 +220,7 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 			anchor = l.scriptGuard.anchorOf(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args})
 		}
 		var err error
-		if r := (&affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys, Anchor: anchor}); !s.composes(r) {
+		if r := (&affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys, Anchor: anchor}); !s.composes(r) && !s.looksMalformed(r) {
 			slot, err = l.locator.admit(s, r)
 		} else if slot, err = l.locator.locate(r); slot == everySlot && !l.table.OneGroup {
 			return s.compose(cmd, args, frame)

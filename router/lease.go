@@ -60,6 +60,9 @@ func (l *loop) closeStranded() {
 	}
 	l.strandedSince = cmp.Or(l.strandedSince, l.now)
 	for _, s := range l.sessions {
+		if s.writes.waiting != nil { // like any blocked client
+			s.abort()
+		}
 		if s.subs.active() || l.hadLease && s.created < l.strandedSince && !s.operator.Load() {
 			s.strandedAt = cmp.Or(s.strandedAt, l.now)
 		}

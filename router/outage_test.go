@@ -2,6 +2,7 @@ package router
 
 import (
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"codis/raftstore/topology"
@@ -150,4 +151,32 @@ func TestWaitingConnectionsLockOutNoOtherUser(t *testing.T) {
 		dialWire(t, r).wantPart("OK", "SET k v")
 	}
 	dialWire(t, r).wantReply(maxClientsText, "GET", "k")
+}
+
+func TestRenameToAStalledGroupHoldsNoDedicatedConnection(t *testing.T) {
+	t.Parallel()
+	r, servers := newCluster(t, 2, Config{Loops: 1}, "backend-timeout", "1h", "private-connections", "1")
+	setRules(r, topology.Rule{Name: "s", Kind: topology.RuleSplit, Prefixes: []string{"s:"}})
+	near, far, renamer := keysOf(r, 1, 1, "s:")[0], keysOf(r, 2, 1, "s:")[0], dialWire(t, r)
+	renamer.wantReply(okText, "SET", near, "v")
+	servers[1].Pause(t)
+	renamer.send("RENAME " + near + " " + far + "\r\n")
+	renamer.wantNoReply()
+	w := dialWire(t, r)
+	w.wantReply(okText, "WATCH", near)
+	w.do("UNWATCH")
+	servers[1].Continue(t)
+	renamer.wantNext(okText)
+}
+
+func TestLeaseLossDisconnectsAWaitingClient(t *testing.T) {
+	t.Parallel()
+	var until atomic.Int64
+	until.Store(1 << 60)
+	r, servers := newCluster(t, 1, Config{LeaseUntil: until.Load}, "lease", "10m")
+	w := dialWire(t, r)
+	w.send("WAIT 1 0\r\n")
+	resptest.WaitFor(t, "the WAIT", func() bool { return strings.Contains(servers[0].Do(t, "CLIENT", "LIST"), "cmd=wait") })
+	until.Store(1)
+	w.wantClosed()
 }

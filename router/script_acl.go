@@ -88,7 +88,7 @@ func (c *scriptCall) confinement(caller *acl.User) []string {
 		lists := whole || c.history.lists && c.waited != nil && c.waited.complete
 		for i, safe := range []bool{lists, lists, !c.script.Code.NamesDatabase(), whole, whole, whole && t.Limits.Flush} {
 			switch name := confinedCommands[i]; {
-			case name == "copy" && strings.HasPrefix(t.Version, "6.0"): // the server would reject the unknown name
+			case name == "copy" && strings.HasPrefix(c.b.version, "6.0"): // the server would reject the unknown name
 			case safe && caller.MayRun(command.Lookup([]byte(name))):
 				rules = append(rules, "+"+name)
 			default:

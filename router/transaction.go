@@ -97,6 +97,8 @@ type transaction struct {
 	split bool
 	// splits is set once EXEC has found that the transaction may be split. anchored is set if it has a script without keys.
 	splits, anchored bool
+	// writes is set if a queued command may write.
+	writes bool
 	// staged is set while the parts of a split transaction are sent in stages.
 	staged bool
 	// layout is the layout that the slots were computed for. separated is set if the keys are in different slots, and are
@@ -221,6 +223,7 @@ func (t *txState) queue(s *session, cmd *command.Command, args [][]byte, frame [
 			frame, c.scan = s.l.frame, &scan
 		}
 	}
+	tx.writes = tx.writes || isWrite(cmd)
 	tx.anchored = tx.anchored || cmd.RunsScript() && slot == noSlot
 	if cmd.Flags.Has(command.FlagScript) {
 		c.script = bytes.Clone(args[1])

@@ -3,6 +3,7 @@
 package compose
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"strings"
@@ -54,10 +55,16 @@ type Call struct {
 	// Protocol is the client's, and Version that of the oldest server.
 	Protocol resp.Protocol
 	Version  string
+	// ValidateOnly makes Run return the server's error for the arguments, or else ErrNeedsRule.
+	ValidateOnly bool
 }
 
 // Run returns the reply, a Refusal or ErrNeedsRule.
 func (c *Call) Run() ([]byte, error) {
+	if c.ValidateOnly {
+		_, err := c.query(c.validation())
+		return nil, cmp.Or(err, ErrNeedsRule)
+	}
 	switch c.Name {
 	case "xread", "json.mget":
 		return Concat(c.Do(c.PerKey()...)), nil

@@ -60,11 +60,16 @@ func (c *Call) combine() ([]byte, error) {
 	}
 }
 
+const missingKey = fence.Prefix + "none"
+
+// IsValidation reports whether a step with a write command only checks its options.
+func (s Step) IsValidation() bool { return s.Args[1] == missingKey }
+
 // validation returns the command with keys that never exist. It has no effect, but gets the server's own errors.
 func (c *Call) validation() Step {
 	args := slices.Clone(c.Args)
 	for _, at := range c.Keys {
-		args[at] = fence.Prefix + "none"
+		args[at] = missingKey
 	}
 	return Step{0, args}
 }

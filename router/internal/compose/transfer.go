@@ -45,7 +45,10 @@ func (c *Call) transfer() ([]byte, error) {
 			return resp.AppendInt(nil, 1), nil
 		}
 	}
-	text := cmp.Or(err, error(errContended)).Error()
+	if err == nil || err == errNoSuchKey {
+		err = errContended
+	}
+	text := err.Error()
 	return nil, Refusal(text[:len(text)-2] + "; the destination already has a copy of the source\r\n")
 }
 
@@ -72,7 +75,7 @@ func (c *Call) copy(replaces bool) (bool, error) {
 	}
 	reply := c.Do(restore)[0]
 	if resp.IsError(reply) && !bytes.HasPrefix(reply, []byte("-BUSYKEY")) {
-		return false, Refusal(reply)
+		return false, Refusal(reply[:len(reply)-2]) + "; the source remains\r\n"
 	}
 	return !resp.IsError(reply), nil
 }

@@ -107,6 +107,10 @@ var failures = []failure{
 		c.await("rounds", 3, isSpared)
 		nodetest.MustDo(c.T, killer, "SCRIPT", "KILL")
 	}},
+	{name: "disks are slow", run: func(c *cluster) {
+		defer nodetest.SlowFsync(c.T, c.nodes...).Kill()
+		c.await("attempts", 30, func(w *worker) bool { return w.name == "pipeline" }) // longer than a lease
+	}},
 	{name: "limits", keepsJobs: true, run: func(c *cluster) {
 		c.set("private-connections 1 hold-max-requests 1 blocked-max-keys 1 transaction-max-commands 1 user-max-requests app=50")
 		c.master.Do(c.T, "CONFIG", "SET", "maxmemory", "1")

@@ -79,7 +79,7 @@ func (w *worker) runRound() {
 			}
 		}
 	}()
-	if w.n, w.isNew, w.failed = w.n+1, w.conn == nil, false; w.isNew {
+	if w.n, w.isNew, w.failed = w.count("attempts", 1), w.conn == nil, false; w.isNew {
 		conn := must(must(resp.Dial(w.ctx, resp.ClientOptions{Addr: w.addr(), Protocol: w.protocol})).Detach())
 		context.AfterFunc(w.ctx, func() { conn.Close() })
 		w.conn, w.in = conn, bufio.NewReader(conn)

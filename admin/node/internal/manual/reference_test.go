@@ -75,6 +75,8 @@ func supportOf(c *command.Command) (level, note string) {
 		return "supported", "Keys may be in different slots"
 	case regexp.MustCompile(`^[sz](inter|union|diff|rangestore)|^(pfcount|xread|msetex)$`).MatchString(c.Name):
 		return "supported", "[Runs across groups](clients.md#commands-across-groups), with limits"
+	case c.Name == "rename", c.Name == "renamenx", c.Name == "copy":
+		return "same slot only", "Unless both keys match a [split rule](clients.md#commands-across-groups)"
 	case c.HasKeys() && c.Key == 0:
 		return "same slot only", ""
 	}

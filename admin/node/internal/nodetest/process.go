@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -212,4 +214,25 @@ func (c *Command) Signal(sig syscall.Signal) {
 func (c *Command) Succeeded() bool {
 	c.tb.Helper()
 	return strings.Contains(WaitExit(c.tb, c.Process), fmt.Sprintf("(process %d) exited: exit status 0;", c.PID()))
+}
+
+// SlowFsync delays each fsync of the nodes by a second, until the returned command is killed. Go programs ignore LD_PRELOAD.
+func SlowFsync(t *testing.T, nodes ...*lab.Node) *Command {
+	t.Helper()
+	if _, err := exec.LookPath("strace"); err != nil {
+		resptest.Unavailable(t, "%v; run make test-deps", err)
+	}
+	args := []string{"-f", "-e", "signal=none", "-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:delay_enter=1s"}
+	for _, p := range nodes {
+		args = append(args, "-p", strconv.Itoa(p.PID()))
+	}
+	tracer := StartCommand(t, "strace", args...)
+	resptest.WaitFor(t, "a delayed fsync", func() bool {
+		output := tracer.Output()
+		if strings.Contains(output, "not permitted") {
+			resptest.Unprivileged(t, "cannot trace the nodes: %s", output)
+		}
+		return strings.Contains(output, "DELAYED")
+	})
+	return tracer
 }

@@ -4,9 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os/exec"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -17,27 +15,6 @@ import (
 	"codis/router/resp/resptest"
 	"codis/testdata/lab/ledger"
 )
-
-// slowFsync delays each fsync of the nodes by a second, until the returned command is killed. Go programs ignore LD_PRELOAD.
-func slowFsync(t *testing.T, nodes ...*nodetest.Process) *nodetest.Command {
-	t.Helper()
-	if _, err := exec.LookPath("strace"); err != nil {
-		resptest.Unavailable(t, "%v; run make test-deps", err)
-	}
-	args := []string{"-f", "-e", "signal=none", "-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:delay_enter=1s"}
-	for _, p := range nodes {
-		args = append(args, "-p", strconv.Itoa(p.PID()))
-	}
-	tracer := nodetest.StartCommand(t, "strace", args...)
-	resptest.WaitFor(t, "a delayed fsync", func() bool {
-		output := tracer.Output()
-		if strings.Contains(output, "not permitted") {
-			resptest.Unprivileged(t, "cannot trace the nodes: %s", output)
-		}
-		return strings.Contains(output, "DELAYED")
-	})
-	return tracer
-}
 
 // watchStalls returns a function that skips the test if the machine has stalled and the leader has lost its quorum. Nodes with slow
 // disks cannot elect another one.
@@ -73,7 +50,7 @@ func TestSlowNodeDisksCauseNoErrors(t *testing.T) {
 		return err
 	}
 	skipIfStalled := watchStalls(t, nodes[0])
-	tracer := slowFsync(t, nodes...)
+	tracer := nodetest.SlowFsync(t, nodes[0].Node, nodes[1].Node, nodes[2].Node)
 	nodetest.WaitFor(t, "a change", func() error {
 		skipIfStalled()
 		_, err := nodetest.Try(t, addrs[0], "CODIS.CONFIG", "SET", "maxclients", "5000")
