@@ -87,7 +87,7 @@ func TestUntrustedProxyHeaderIsAnError(t *testing.T) {
 		for _, header := range []string{proxyV1, proxyV2} {
 			w := dialWire(t, r)
 			w.send(c.before + header + "CLIENT INFO\r\nQUIT\r\n")
-			if got, _ := io.ReadAll(w.conn); !strings.HasPrefix(string(got), "-ERR") || strings.Contains(string(got), proxyClient) {
+			if got, _ := io.ReadAll(w.conn); !strings.HasPrefix(string(got), "-ERR") || strings.Contains(string(got), "addr=") || strings.Contains(string(got), proxyClient) {
 				t.Errorf("%q, trusting %v: got %q", c.before+header, c.cfg.ProxyProtocolFrom, got)
 			}
 		}

@@ -128,7 +128,7 @@ func TestUserTextStaysText(t *testing.T) {
 		t.Logf("name %q", name)
 		nodetest.Do(t, addr, "CODIS.COLOCATE", "FORGET")
 		nodetest.Do(t, addr, "MSETNX", name+":a", "1", name+":b", "2")
-		nodetest.Do(t, addr, "EVAL", "return redis.call('get', KEYS[1])", "1", name)
+		nodetest.Do(t, addr, "EVAL", "return redis.call('get', KEYS[1]:sub(1))", "1", name) // a proven call would need no user
 		o.config(server)
 
 		// The cluster may reject these names, but must quote them safely in the error and in later output.
@@ -136,7 +136,7 @@ func TestUserTextStaysText(t *testing.T) {
 		o.terminal("user", "set", "--", arg, "on", ">x", "+@all", "~"+arg, "&"+arg)
 		o.terminal("user", "set", "app", "--", "on", ">x", "+@all", "resetkeys", "~"+arg, "&"+arg)
 		o.terminal("colocate", "add", "--dry-run", "--prefix", arg, "--", arg)
-		c.As(0, "app", "x", "EVAL", "return 1", "1", arg)
+		c.As(0, "app", "x", "EVAL", "return redis.call('get', KEYS[1]:sub(1))", "1", arg)
 		o.config(server)
 		client := nodetest.Connect(t, resp.ClientOptions{Addr: addr})
 		if _, err := client.Pipeline(t.Context(), []string{"CLIENT", "SETNAME", arg}, []string{"CODIS.BACKUP", "DONE", name}, []string{"SORT", "{l}", "BY", "{l}*"}); err != nil {
