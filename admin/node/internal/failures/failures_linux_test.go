@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"codis/admin/node/internal/nodetest"
+	"codis/router/resp"
 	"codis/router/resp/resptest"
 	"codis/testdata/chaos/wire"
 	"codis/testdata/lab"
@@ -119,9 +120,20 @@ var failures = []failure{
 		c.set("private-connections 64 hold-max-requests 1000 blocked-max-keys 1000 transaction-max-commands 1000")
 	}},
 	{name: "maxclients", run: func(c *cluster) {
-		operator := nodetest.DialNode(c.T, c.nodes[0].Addr)
-		nodetest.MustDo(c.T, operator, "CODIS.CONFIG", "SET", "maxclients", "1")
-		nodetest.MustDo(c.T, operator, "CLIENT", "KILL", "TYPE", "normal")
+		nodetest.Retry(c, c.nodes[0].Addr, "CODIS.USER", "SET", "operator", "on", ">secret", "+@all", "role:admin")
+		var operators []*resp.Client // they take the only seat on each node
+		for _, n := range c.nodes {
+			nodetest.WaitFor(c, "the user", func() error { _, err := nodetest.Try(c, n.Addr, "AUTH", "operator", "secret"); return err })
+			operator := nodetest.DialNode(c.T, n.Addr)
+			nodetest.MustDo(c.T, operator, "AUTH", "operator", "secret")
+			operators = append(operators, operator)
+		}
+		for _, operator := range operators {
+			nodetest.MustDo(c.T, operator, "CODIS.CONFIG", "SET", "maxclients", "1")
+		}
+		operator := operators[0]
+		nodetest.MustDo(c.T, operator, "CLIENT", "KILL", "USER", "default")
+		nodetest.MustDo(c.T, operator, "CLIENT", "KILL", "USER", "app")
 		c.await("disconnects", 3, func(w *worker) bool { return w.name == "subscribing" })
 		nodetest.MustDo(c.T, operator, "CODIS.CONFIG", "SET", "maxclients", "1000")
 	}},
