@@ -15,34 +15,10 @@ import (
 	"codis/testdata/lab"
 )
 
-// journalWorkload measures clusters of three nodes and two managed groups, each with one replica.
-type journalWorkload struct {
-	name, title string
-	measure     func(*journalBench, context.Context) error
-}
-
-var journalWorkloads = []journalWorkload{
-	{"journal-cost", "managed servers, SET 64 B, pipeline 16", (*journalBench).measureCost},
-	{"journal-rewind", "undoing a FLUSHALL of 100 B strings", (*journalBench).measureRewind},
-}
-
 var journalShape = demo.Shape{Nodes: 3, Groups: 2, Replicas: 1}
 
-type journalBench struct {
-	*bench
-	lab      *lab.Lab
-	clusters int
-	add      func(measure string, value, goal float64)
-}
-
-func (b *bench) measureJournal(ctx context.Context, w journalWorkload, r *report) error {
-	return b.withManagedLab(ctx, w.name, func(l *lab.Lab) error {
-		return w.measure(&journalBench{bench: b, lab: l, add: func(measure string, value, goal float64) { r.addControl(w.title, measure, value, goal) }}, ctx)
-	})
-}
-
 // start starts the nodes of a cluster. It also creates the groups if scale is set.
-func (j *journalBench) start(ctx context.Context, binary string, scale bool) (nodes []*lab.Node, err error) {
+func (j *stackBench) start(ctx context.Context, binary string, scale bool) (nodes []*lab.Node, err error) {
 	var addrs []string
 	j.clusters++
 	for i := range journalShape.Nodes {
@@ -98,7 +74,7 @@ func (b *bench) loadCluster(ctx context.Context, w workload, nodes []*lab.Node) 
 }
 
 // measureCost alternates between this version and --baseline, if that is set. Each round causes at least one AOF rewrite.
-func (j *journalBench) measureCost(ctx context.Context) error {
+func (j *stackBench) measureCost(ctx context.Context) error {
 	w := workload{test: "set", requests: 10 * j.requests, keys: 100_000, size: 64, pipeline: 16}
 	var clusters [][]*lab.Node
 	for _, binary := range []string{j.codis, j.baseline} {
@@ -128,7 +104,7 @@ func (j *journalBench) measureCost(ctx context.Context) error {
 }
 
 // measureRewind compares a rewind with the restore of a backup of the same keys onto new nodes.
-func (j *journalBench) measureRewind(ctx context.Context) error {
+func (j *stackBench) measureRewind(ctx context.Context) error {
 	var rewinds, restores []float64
 	timed := func(times *[]float64, n *lab.Node, args ...string) error {
 		began := time.Now()
@@ -166,7 +142,7 @@ func (j *journalBench) measureRewind(ctx context.Context) error {
 }
 
 // fillAndFlush writes the keys, backs them up and flushes them. It returns a time before the flush.
-func (j *journalBench) fillAndFlush(ctx context.Context, n *lab.Node, dir string) (at string, err error) {
+func (j *stackBench) fillAndFlush(ctx context.Context, n *lab.Node, dir string) (at string, err error) {
 	c, err := resp.Dial(ctx, resp.ClientOptions{Addr: n.Addr, Timeout: time.Minute})
 	if err != nil {
 		return "", err

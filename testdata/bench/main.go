@@ -52,9 +52,9 @@ func parseFlags(args []string) (options, error) {
 	f.IntVar(&o.loops, "loops", 1, "event loops of codis")
 	f.IntVar(&o.idle, "idle", 10_000, "idle connections")
 	f.IntVar(&o.keys, "keys", 1_000_000, "keys of journal-rewind and valkey")
-	f.IntVar(&o.rate, "rate", 4000, "requests per second of the workload valkey")
+	f.IntVar(&o.rate, "rate", 4000, "requests per second of the workloads valkey and steady-*")
 	f.StringVar(&o.valkey, "valkey", "", "server binary of Valkey 9 or later, for the workload valkey")
-	f.StringVar(&o.baseline, "baseline", "", "codis binary of another version, with which journal-cost compares")
+	f.StringVar(&o.baseline, "baseline", "", "codis binary of another version, with which journal-cost, steady-proxies and app-* compare")
 	f.StringVar(&o.bullmq, "bullmq", "", "directory whose node_modules has BullMQ, for the workload scripts-bullmq")
 	f.StringVar(&o.only, "only", "", "comma list of workloads or their prefixes, see --list")
 	f.StringVar(&o.proxies, "proxies", "direct,twemproxy,haproxy,constant,codis", "comma list of what to measure")
@@ -118,7 +118,7 @@ func run(ctx context.Context, args []string) error {
 		for _, w := range siteWorkloads {
 			fmt.Printf("%-12s %s\n", w.name, w.title)
 		}
-		for _, w := range journalWorkloads {
+		for _, w := range stackWorkloads {
 			fmt.Printf("%-12s %s\n", w.name, w.title)
 		}
 		return nil
@@ -192,9 +192,9 @@ func run(ctx context.Context, args []string) error {
 			}
 		}
 	}
-	for _, w := range journalWorkloads {
+	for _, w := range stackWorkloads {
 		if o.wants(w.name) && slices.Contains(o.proxyList(), codis) {
-			if err := b.measureJournal(ctx, w, &r); err != nil {
+			if err := b.measureStacks(ctx, w, &r); err != nil {
 				return fmt.Errorf("%s: %w", w.name, err)
 			}
 		}

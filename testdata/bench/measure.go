@@ -18,11 +18,12 @@ import (
 
 // sample is the result of one round of a workload against one target.
 type sample struct {
-	ops      float64 // operations per second
-	cpu      float64 // CPU time of the target process per operation, in microseconds
-	p50, p99 float64 // milliseconds
-	rss      float64 // bytes, at the end of the round
-	seen     float64 // fraction of reads that reached the server (hot-key workload only)
+	ops       float64 // operations per second
+	cpu       float64 // CPU time of the target process per operation, in microseconds
+	p50, p99  float64 // milliseconds
+	rss       float64 // bytes, at the end of the round
+	serverCPU float64 // like cpu, for the masters of a stack
+	seen      float64 // fraction of reads that reached the server (hot-key workload only)
 }
 
 // measure runs a workload against every target that supports it.

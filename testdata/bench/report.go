@@ -53,12 +53,13 @@ func medians(list []sample) sample {
 		return lab.Median(values)
 	}
 	return sample{
-		ops:  of(func(s sample) float64 { return s.ops }),
-		cpu:  of(func(s sample) float64 { return s.cpu }),
-		p50:  of(func(s sample) float64 { return s.p50 }),
-		p99:  of(func(s sample) float64 { return s.p99 }),
-		rss:  of(func(s sample) float64 { return s.rss }),
-		seen: of(func(s sample) float64 { return s.seen }),
+		ops:       of(func(s sample) float64 { return s.ops }),
+		cpu:       of(func(s sample) float64 { return s.cpu }),
+		p50:       of(func(s sample) float64 { return s.p50 }),
+		p99:       of(func(s sample) float64 { return s.p99 }),
+		rss:       of(func(s sample) float64 { return s.rss }),
+		serverCPU: of(func(s sample) float64 { return s.serverCPU }),
+		seen:      of(func(s sample) float64 { return s.seen }),
 	}
 }
 

@@ -108,6 +108,10 @@ func (b *bench) startRedis(ctx context.Context, i int) (int, *child.Process, err
 }
 
 func (b *bench) startTwemproxy(ctx context.Context) (target, error) {
+	return b.launchTwemproxy(ctx, b.lab, b.redis)
+}
+
+func (b *bench) launchTwemproxy(ctx context.Context, l *lab.Lab, servers []string) (target, error) {
 	port, err := lab.FreePort()
 	if err != nil {
 		return target{}, err
@@ -116,7 +120,7 @@ func (b *bench) startTwemproxy(ctx context.Context) (target, error) {
 	if err != nil {
 		return target{}, err
 	}
-	conf := filepath.Join(b.lab.Dir, "nutcracker.yml")
+	conf := filepath.Join(l.Dir, fmt.Sprintf("nutcracker-%d.yml", port))
 	text := fmt.Sprintf(`bench:
   listen: 127.0.0.1:%d
   hash: crc32a
@@ -125,14 +129,15 @@ func (b *bench) startTwemproxy(ctx context.Context) (target, error) {
   auto_eject_hosts: false
   redis: true
   servers:
-   - %s:1 one
-   - %s:1 two
-`, port, b.redis[0], b.redis[1])
+`, port)
+	for _, addr := range servers {
+		text += "   - " + addr + ":1\n"
+	}
 	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
 		return target{}, err
 	}
-	p, err := b.lab.Launch(ctx, lab.Address(port), child.Spec{Name: "nutcracker", Path: b.nutcracker, Args: []string{
-		"-c", conf, "-s", fmt.Sprint(stats), "-a", "127.0.0.1", "-p", filepath.Join(b.lab.Dir, "nutcracker.pid"),
+	p, err := l.Launch(ctx, lab.Address(port), child.Spec{Name: fmt.Sprint("nutcracker ", port), Path: b.nutcracker, Args: []string{
+		"-c", conf, "-s", fmt.Sprint(stats), "-a", "127.0.0.1", "-p", conf + ".pid",
 	}})
 	if err != nil {
 		return target{}, err
