@@ -131,10 +131,10 @@ func (lg *login) checkPassword(s *session, user string, given []byte) (refusal [
 func (lg *login) delay(s *session) {
 	s.l.stats.Events[stats.DeniedAuth]++
 	wait := s.l.r.failures.Next(s.addr, time.Now())
-	s.pause |= pauseDelay
+	s.throttle(pauseDelay)
 	s.l.r.spawn(func(ctx context.Context) {
 		if s.l.r.sleep(ctx, wait) {
-			s.l.post(func() { s.unpause(pauseDelay) })
+			s.l.post(func() { s.unthrottle(pauseDelay) })
 		}
 	})
 }
@@ -325,7 +325,7 @@ func (l *loop) adoptUsers(before *routing.Users) {
 		// Without a lease, the node may have missed the user's deletion and re-creation, or may have accepted a revoked password.
 		if s.login.account = l.table.Users.ByName[was.Name]; s.login.account == nil || !l.leased() && s.login.account.Credentials() != was.Credentials() {
 			s.login = login{}
-			if s.pause&pauseBackground != 0 { // a user that deletes itself still gets the reply
+			if s.isPausedFor(pauseBackground) { // a user that deletes itself still gets the reply
 				s.close()
 			} else {
 				s.abort()

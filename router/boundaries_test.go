@@ -5,21 +5,27 @@ import (
 	"go/parser"
 	"go/token"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 )
 
-// TestFeatureBoundaries keeps the features out of the I/O state of sessions and backends.
+// TestFeatureBoundaries keeps every file but those of the core out of the I/O state of sessions and backends.
 func TestFeatureBoundaries(t *testing.T) {
 	t.Parallel()
 	core := strings.Fields("in inPos out unsent conn fifo head tail pause unpause enqueue shelve markDirty writeNow")
 	fset := token.NewFileSet()
-	for name := range strings.FieldsSeq(`block block_queue block_stream block_take compose pubsub_subscribe discovery hotcache pubsub pubsub_listener script_users
-		monitor scan scripts split tracking tracking_broadcast transaction transaction_split transaction_watch wait
-		locate script_guard script_acl script_audit script_functions script_history script_lists script_wrap sampler transaction_frames transaction_server transaction_slots module_sampler
-		colocate script_rehearsal transaction_park`) {
-		file, err := parser.ParseFile(fset, name+".go", nil, 0)
+	coreFiles := strings.Fields("backend backend_dial budget drain durable hold huge inflight large lease loop marker operations output request server session window")
+	names, _ := filepath.Glob("*.go")
+	if len(names) <= len(coreFiles) {
+		t.Fatalf("found only %q", names)
+	}
+	for _, name := range names {
+		if strings.HasSuffix(name, "_test.go") || slices.Contains(coreFiles, strings.TrimSuffix(name, ".go")) {
+			continue
+		}
+		file, err := parser.ParseFile(fset, name, nil, 0)
 		if err != nil {
 			t.Fatal(err)
 		}

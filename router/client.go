@@ -129,6 +129,7 @@ func (s *session) describe() string {
 	if s.noEvict {
 		flags += "e"
 	}
+	io := s.io()
 	queued, watched := s.txn.counts()
 	if s.txn.active() {
 		flags = strings.TrimPrefix(flags, "N") + "x"
@@ -137,7 +138,7 @@ func (s *session) describe() string {
 	return fmt.Sprintf("id=%d addr=%s laddr=%s fd=%d name=%s age=%d idle=%d flags=%s db=%d sub=%d psub=%d ssub=%d multi=%d watch=%d "+
 		"qbuf=%d qbuf-free=%d argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=%d oll=%d omem=%d tot-mem=%d events=r cmd=%s user=%s redir=%d resp=%d lib-name=%s lib-ver=%s "+
 		"tot-net-in=%d tot-net-out=%d tot-cmds=%d",
-		s.id, s.addr, s.localAddr, s.conn.Fd(), s.name, (s.l.now-s.created)/second, (s.l.now-s.active)/second, flags, s.db, s.subs.counts[toChannel], s.subs.counts[toPattern], s.subs.counts[toShard], queued, watched,
-		len(s.in)-s.inPos, cap(s.in)-len(s.in), len(s.out), s.pending, s.unsent, cap(s.in)+cap(s.out)+s.unsent, last, s.login.name(), s.tracking.redirection(), max(s.protocol, 2), s.library.name, s.library.version,
+		s.id, s.addr, s.localAddr, io.fd, s.name, (s.l.now-s.created)/second, (s.l.now-s.active)/second, flags, s.db, s.subs.counts[toChannel], s.subs.counts[toPattern], s.subs.counts[toShard], queued, watched,
+		io.input, io.inputFree, io.output, s.pending, io.queued, io.total, last, s.login.name(), s.tracking.redirection(), max(s.protocol, 2), s.library.name, s.library.version,
 		s.used.BytesIn, s.used.BytesOut, s.used.Requests)
 }

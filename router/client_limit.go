@@ -82,7 +82,7 @@ func isLocal(conn net.Conn) bool {
 
 // limit recomputes whether the session's commands need an access check, and which user's limits apply.
 func (s *session) limit() {
-	if s.conn != nil { // otherwise the session is not on its loop yet
+	if s.isOnLoop() {
 		s.updateQuota()
 	}
 	s.limited = s.login.user == userNone || s.reserved || s.subs.active() || s.discovery.port != clientPort || s.login.account != nil && !s.login.account.Free()

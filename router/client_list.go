@@ -70,7 +70,7 @@ func (l *ClientList) Add(other ClientList) {
 func clientInfoOf(s *session) ClientInfo {
 	short := func(text string) string { return text[:min(len(text), maxClientText)] }
 	c := ClientInfo{
-		Node: s.l.r.cfg.NodeID, ID: s.id, Addr: s.addr, Name: short(s.name), User: s.login.name(), DB: int(s.db), Unsent: s.unsent,
+		Node: s.l.r.cfg.NodeID, ID: s.id, Addr: s.addr, Name: short(s.name), User: s.login.name(), DB: int(s.db), Unsent: s.io().queued,
 		Library: strings.TrimSpace(short(s.library.name) + " " + short(s.library.version)),
 		Age:     (s.l.now - s.created) / int64(time.Second), Idle: (s.l.now - s.active) / int64(time.Second),
 	}

@@ -175,14 +175,14 @@ func (s *session) checkShare(b *backend, command uint16) {
 	if bit := uint64(1) << (command % 64); s.cost.commands&bit == 0 {
 		s.cost.commands, s.cost.deepUntil = s.cost.commands|bit, 0
 	}
-	depth := min(s.pending, b.fifo.len()) // at least the number of the session's requests on b
+	depth := min(s.pending, b.depth()) // at least the number of the session's requests on b
 	full := int64(depth)*s.cost.nanos >= min(max(fairWork, fairTrips*b.srv.roundTrip), maxFairWork)
 	needsSamples := s.l.now >= s.cost.deepUntil && depth >= firstDepth-costSamples
 	if needsSamples && b.canTime() {
 		s.cost.wait, full = 0, full || depth >= firstDepth
 	}
 	if full {
-		s.pause |= pauseShare
+		s.throttle(pauseShare)
 		s.cost.resumeAt = s.pending / 2
 	}
 }

@@ -84,7 +84,7 @@ func (s *server) countConns(v *stats.ServerSnapshot) {
 		} else {
 			v.Ready++
 		}
-		v.Inflight += b.fifo.len()
+		v.Inflight += b.depth()
 	}
 }
 
@@ -93,7 +93,8 @@ func (s *session) count(v *stats.Snapshot) {
 	if s.report(); s.quota.user != nil {
 		v.UserConnections[s.quota.user.Name]++
 	}
-	v.MaxInput, v.MaxOutput = max(v.MaxInput, cap(s.in)), max(v.MaxOutput, s.unsent)
+	io := s.io()
+	v.MaxInput, v.MaxOutput = max(v.MaxInput, io.inputCap), max(v.MaxOutput, io.queued)
 	if s.blocked != nil && s.blocked.waiting { // a client's first attempt does not count as blocked
 		if v.Blocked++; s.blocked.timer != nil {
 			v.BlockedWithTimeout++
@@ -110,11 +111,11 @@ func (s *session) count(v *stats.Snapshot) {
 
 func (s *session) state() stats.ClientState {
 	switch {
-	case s.pause&pauseHeld != 0:
+	case s.isPausedFor(pauseHeld):
 		return stats.ClientHeld
-	case s.unsent > 0:
+	case s.io().queued > 0:
 		return stats.ClientUnread
-	case s.head != nil:
+	case s.pending > 0:
 		return stats.ClientWaiting
 	}
 	return stats.ClientIdle

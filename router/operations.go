@@ -92,6 +92,13 @@ func (s *session) awaitStep(step string) (resume func()) {
 	}
 }
 
+// throttle pauses the session for a reason that the calling feature owns, until unthrottle.
+func (s *session) throttle(reason pause) { s.pause |= reason }
+
+func (s *session) unthrottle(reason pause) { s.unpause(reason) }
+
+func (s *session) isPausedFor(reason pause) bool { return s.pause&reason != 0 }
+
 // hasDone reports whether the current request has already waited for a step.
 func (s *session) hasDone(step string) bool { return slices.Contains(s.stepsDone, step) }
 
@@ -433,3 +440,17 @@ func (s *session) writeShared(shared *poll.Shared, part []byte) {
 	s.conn.WriteShared(shared, part)
 	s.checkOutput()
 }
+
+// sessionIO describes a session's socket and buffers. Sizes are in bytes.
+type sessionIO struct{ fd, input, inputFree, inputCap, output, queued, total int }
+
+func (s *session) io() sessionIO {
+	return sessionIO{fd: s.conn.Fd(), input: len(s.in) - s.inPos, inputFree: cap(s.in) - len(s.in), inputCap: cap(s.in), output: len(s.out), queued: s.unsent,
+		total: cap(s.in) + cap(s.out) + s.unsent}
+}
+
+// isOnLoop reports whether the session has been handed to its loop.
+func (s *session) isOnLoop() bool { return s.conn != nil }
+
+// depth returns the number of requests that await a reply.
+func (b *backend) depth() int { return b.fifo.len() }

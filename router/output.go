@@ -61,7 +61,7 @@ func (s *session) flush() {
 	if s.closed {
 		return
 	}
-	if len(s.out) > 0 {
+	if len(s.out) > 0 && !s.awaitsExec() {
 		s.writeNow(nil)
 	}
 	switch {
@@ -70,6 +70,13 @@ func (s *session) flush() {
 	case s.l.closer.draining && (s.atBoundary() || s.blocked != nil && !s.blocked.taking):
 		s.conn.Close()
 	}
+}
+
+// awaitsExec reports whether the output is just the OK and QUEUED replies of a transaction that is in flight. Its client has not waited
+// for them, so they share a write with the reply to EXEC, as on Redis.
+func (s *session) awaitsExec() bool {
+	q := s.head
+	return q != nil && q.transaction && len(s.out) == len(okText)+int(q.values)*len(queuedText) && string(s.out[:len(okText)]) == okText
 }
 
 // writeNow writes the buffered replies and reply in one system call. The connection copies any unsent remainder.
@@ -96,7 +103,7 @@ func (s *session) checkOutput() {
 	unsent := s.conn.Unsent()
 	s.unsent = unsent
 	if unsent > 0 || s.stuckSince != 0 {
-		s.noteReader()
+		s.noteReader(unsent)
 	}
 	waiting, limit := unsent+s.shelved, s.l.table.Limits.OutputBuffer
 	if waiting > fairShare {

@@ -106,7 +106,7 @@ func (s *session) admitRequest(args [][]byte) bool {
 		line, s.lastCommand = nil, cmd
 	}
 	l.throttled[line], q.pausedAt = append(l.throttled[line], s), l.now
-	s.pause |= pauseQuota
+	s.throttle(pauseQuota)
 	return false
 }
 
@@ -123,7 +123,7 @@ func (l *loop) serveQuotas() {
 			if s.ended && !l.closer.draining { // the client has given up, so a late request could overwrite newer data or consume a job
 				s.close()
 			}
-			return s.pause&pauseClosing != 0
+			return s.isPausedFor(pauseClosing)
 		})
 		granted := 0
 		if user != nil && len(line) > 0 && line[0].quota.rate > 0 {
@@ -140,7 +140,7 @@ func (l *loop) serveQuotas() {
 			gotSeat := user == nil && s.quota.seated
 			unlimited := !s.quota.checked
 			if s.quota.credit > 0 || unlimited || gotSeat || l.closer.draining {
-				s.unpause(pauseQuota)
+				s.unthrottle(pauseQuota)
 			} else {
 				still = append(line[:len(still)], s)
 			}

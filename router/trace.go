@@ -140,12 +140,12 @@ func (l *loop) logSlow(q *request) {
 }
 
 // noteReader adds a slow log entry for a client that was slow to read its replies.
-func (s *session) noteReader() {
+func (s *session) noteReader(unsent int) {
 	l := s.l
 	switch {
-	case s.unsent > 0 && s.stuckSince == 0:
+	case unsent > 0 && s.stuckSince == 0:
 		s.stuckSince = l.now
-	case s.unsent == 0 && s.stuckSince != 0:
+	case unsent == 0 && s.stuckSince != 0:
 		if stuck := l.now - s.stuckSince; stuck >= l.slowerThan && s.lastCommand != nil {
 			l.r.slowLog.Add(slowlog.Entry{
 				At: time.Now().Add(-time.Duration(stuck)), Args: []string{s.lastCommand.Name},

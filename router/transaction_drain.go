@@ -117,7 +117,7 @@ func (g *watchGate) check() {
 func (g *watchGate) parkHeld() {
 	for _, srv := range g.l.servers {
 		for _, b := range srv.dedicated {
-			if s := b.owner; s != nil && s.pause&pauseHeld != 0 {
+			if s := b.owner; s != nil && s.isPausedFor(pauseHeld) {
 				s.txn.park(s)
 			}
 		}
