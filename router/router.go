@@ -495,3 +495,10 @@ func (r *Router) tick(ctx context.Context) {
 		}
 	}
 }
+
+// OwnProcessors tells a started router that GOMAXPROCS includes an extra processor for each event loop.
+func (r *Router) OwnProcessors() {
+	for _, l := range r.loops {
+		l.poll.OwnProcessor()
+	}
+}

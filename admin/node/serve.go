@@ -13,6 +13,7 @@ import (
 
 	"codis/admin/config"
 	"codis/raftstore"
+	"codis/router"
 	"codis/router/memory"
 )
 
@@ -33,12 +34,14 @@ func Serve(ctx context.Context, cfg config.Config, source Source, log *slog.Logg
 	manager := newService()
 	var ballast []byte
 	defer func() { runtime.KeepAlive(ballast) }()
-	for tuned := false; ; {
+	for tuned, added := false, false; ; {
 		node, err := Start(ctx, cfg, log)
 		if err == nil {
 			if !tuned {
-				addProcessors(node.Config.Loops)
-				ballast, tuned = newBallast(), true
+				added, ballast, tuned = addProcessors(node.Config.Loops), newBallast(), true
+			}
+			if r, ok := node.router.(*router.Router); ok && added {
+				r.OwnProcessors()
 			}
 			err = node.serve(ctx, manager, source, requests)
 			cfg = node.forRestart(cfg)
@@ -129,10 +132,11 @@ func (n *Node) serve(ctx context.Context, manager *service, source Source, reque
 // addProcessors raises GOMAXPROCS by one per event loop, unless the environment sets it. An event loop that returns from its poll
 // needs an idle processor. Otherwise busy goroutines, such as those of a migration, could occupy every processor and delay the loop
 // until one of them yields.
-func addProcessors(loops int) {
-	if os.Getenv("GOMAXPROCS") == "" {
+func addProcessors(loops int) (added bool) {
+	if added = os.Getenv("GOMAXPROCS") == ""; added {
 		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + loops)
 	}
+	return added
 }
 
 // ballastSize is the amount of garbage, in bytes, that may accumulate before a collection even when the live heap is small.

@@ -79,8 +79,11 @@ type Loop struct {
 	awake atomic.Bool
 	stop  bool
 
-	lowLatency bool // see SetLowLatency
+	mode waitMode
 }
+
+// waitMode holds the settings of SetLowLatency and OwnProcessor.
+type waitMode struct{ lowLatency, ownProcessor bool }
 
 // New returns a loop. Call Run to start it.
 func New(rounds Rounds) (*Loop, error) {
@@ -94,7 +97,7 @@ func New(rounds Rounds) (*Loop, error) {
 // Run handles events until Stop. It closes every connection before it returns.
 func (l *Loop) Run() error {
 	for !l.stop {
-		n, err := l.poller.wait(l.events, l.lowLatency)
+		n, err := l.poller.wait(l.events, l.mode)
 		if err != nil {
 			l.end()
 			return fmt.Errorf("wait for events: %w", err)
@@ -112,7 +115,10 @@ func (l *Loop) Run() error {
 
 // SetLowLatency makes the loop wait in the kernel even under light load. That costs CPU, but other busy goroutines can delay a
 // loop that is parked in Go's netpoller. It must be called on the loop's goroutine.
-func (l *Loop) SetLowLatency(on bool) { l.lowLatency = on }
+func (l *Loop) SetLowLatency(on bool) { l.mode.lowLatency = on }
+
+// OwnProcessor lets a busy loop occupy one of GOMAXPROCS while it waits, which saves CPU time.
+func (l *Loop) OwnProcessor() { l.Post(func() { l.mode.ownProcessor = true }) }
 
 // Stop makes Run return after this round.
 func (l *Loop) Stop() {

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -440,6 +441,24 @@ func TestPostFromManyGoroutines(t *testing.T) {
 	l.Post(func() { got <- count })
 	if n := <-got; n != workers*each {
 		t.Errorf("%d of %d functions ran", n, workers*each)
+	}
+}
+
+// TestOwnProcessorDoesNotBlockTheRuntime collects garbage while a busy loop waits without having told the scheduler.
+func TestOwnProcessorDoesNotBlockTheRuntime(t *testing.T) {
+	l := startLoop(t, hooks{})
+	l.OwnProcessor()
+	ran := make(chan struct{}, 1)
+	for start, i := time.Now(), 0; time.Since(start) < 200*time.Millisecond; i++ {
+		l.Post(func() { ran <- struct{}{} })
+		select {
+		case <-ran:
+		case <-time.After(resptest.Patience):
+			t.Fatal("the loop does not run")
+		}
+		if i%100 == 0 {
+			runtime.GC()
+		}
 	}
 }
 

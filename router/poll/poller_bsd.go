@@ -62,7 +62,7 @@ func (p *poller) change(fd, filter, flags int) error {
 }
 
 // wait blocks until a descriptor is ready.
-func (p *poller) wait(events []event, _ bool) (int, error) {
+func (p *poller) wait(events []event, _ waitMode) (int, error) {
 	raw := make([]unix.Kevent_t, len(events))
 	n, err := unix.Kevent(p.queue, nil, raw, nil)
 	if err == syscall.EINTR {

@@ -28,6 +28,8 @@ type poller struct {
 	// windowEvents counts the events since windowStart.
 	windowStart  time.Time
 	windowEvents int
+	// keepsProcessor is set while wait bypasses the scheduler.
+	keepsProcessor bool
 }
 
 // event is one ready descriptor.
@@ -62,9 +64,10 @@ func (p *poller) close() {
 	_ = unix.Close(p.epoll)
 }
 
-// A loop is busy if its events were less than busyGap apart on average during the last loadWindow.
+// A loop is busy if its events were less than busyGap apart on average during the last loadWindow, or ownBusyGap if it has its own processor.
 const (
 	busyGap    = 250 * time.Microsecond
+	ownBusyGap = time.Millisecond
 	loadWindow = 20 * time.Millisecond
 )
 
@@ -72,16 +75,21 @@ const (
 //
 // A busy loop blocks in epoll_wait, which takes the fewest system calls. Otherwise it parks in Go's netpoller: every return
 // from a long system call wakes the runtime's sysmon thread, which then polls every 20 µs and costs more than the requests.
-func (p *poller) wait(events []event, lowLatency bool) (int, error) {
+// A loop with its own processor avoids that by not telling the scheduler. The runtime's preemption signal interrupts the call.
+func (p *poller) wait(events []event, mode waitMode) (int, error) {
 	if elapsed := time.Since(p.windowStart); elapsed >= loadWindow {
-		if lowLatency || elapsed < time.Duration(p.windowEvents)*busyGap {
+		gap := elapsed / time.Duration(max(p.windowEvents, 1))
+		if p.keepsProcessor = mode.ownProcessor && gap < ownBusyGap && !mode.lowLatency; p.keepsProcessor || mode.lowLatency || gap < busyGap {
 			p.stopParking()
 		} else if p.parked == nil {
 			p.startParking(events)
 		}
 		p.windowStart, p.windowEvents = time.Now(), 0
 	}
-	if p.parked == nil || p.parkedConn.Read(p.tryWait) != nil {
+	if p.keepsProcessor {
+		p.ready, p.err = waitResult(syscall.RawSyscall6(syscall.SYS_EPOLL_PWAIT, uintptr(p.epoll),
+			uintptr(unsafe.Pointer(&events[0])), uintptr(len(events)), uintptr(loadWindow.Milliseconds()), 0, 0))
+	} else if p.parked == nil || p.parkedConn.Read(p.tryWait) != nil {
 		p.ready, p.err = waitResult(syscall.Syscall6(syscall.SYS_EPOLL_PWAIT, uintptr(p.epoll),
 			uintptr(unsafe.Pointer(&events[0])), uintptr(len(events)), ^uintptr(0), 0, 0))
 	}
