@@ -69,6 +69,8 @@ type blocked struct {
 	// interrupted is set if a slot was paused during the first attempt, which must then be repeated. A take of just one key would ignore
 	// the order of the keys, and would not report a key of the wrong type.
 	interrupted bool
+	// untried is set while the client is in blocker.untried.
+	untried bool
 }
 
 // block handles the blocking commands.
@@ -126,7 +128,7 @@ func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken
 	}
 	s.blocked = w
 	if timeout > 0 {
-		w.timer = time.AfterFunc(timeout, func() { l.post(func() { w.end(w.s.nullArray()) }) })
+		w.timer = time.AfterFunc(timeout, func() { l.post(func() { bl.attemptAll(); w.end(w.s.nullArray()) }) })
 	}
 	if w.moves() {
 		keys = keys[:1]
@@ -136,8 +138,10 @@ func (bl *blocker) block(s *session, cmd *command.Command, args [][]byte) (taken
 	}
 	if fromNow {
 		w.resolveLastIDs(args, keys)
+	} else if w.untried, bl.untried = true, append(bl.untried, w); w.withKey && w.isBehindOthers() {
+		w.settleDeferred()
 	} else {
-		w.attempt()
+		bl.attemptAll()
 	}
 	return true
 }
@@ -276,7 +280,8 @@ func (w *blocked) takeFirst(entries []*waitEntry, exists []bool) {
 		case !exists[i]:
 			continue
 		case w.s.l.table.Slots[e.queue.slot] == nil:
-			w.interrupted, e.queue.ready = true, true
+			w.interrupted = true
+			e.queue.readyIf(true)
 			w.park()
 		default:
 			w.take(e, func() { w.takeFirst(entries[i+1:], exists[i+1:]) })
@@ -317,7 +322,7 @@ func (w *blocked) take(e *waitEntry, next func()) {
 // result converts the server's reply to the client's, or returns nil if the client remains blocked. typed is set if the key was
 // known to have the right type.
 func (w *blocked) result(e *waitEntry, reply []byte, typed bool) []byte {
-	wrongType := bytes.HasPrefix(reply, []byte("-WRONGTYPE"))
+	wrongType := isWrongType(reply)
 	switch {
 	case isEmpty(reply):
 		return nil
@@ -344,6 +349,10 @@ func (w *blocked) park() {
 	case w.s.ended:
 		w.s.abort()
 	}
+	w.settleDeferred()
+}
+
+func (w *blocked) settleDeferred() {
 	for len(w.deferred) > 0 && !w.taking && w.s.blocked == w {
 		e := w.deferred[0]
 		w.deferred, e.deferred = w.deferred[1:], false
@@ -358,6 +367,8 @@ func (w *blocked) park() {
 func isEmpty(reply []byte) bool {
 	return reply[0] == '_' || len(reply) > 2 && reply[1] == '-' && (reply[0] == '$' || reply[0] == '*') || string(reply) == "*0\r\n"
 }
+
+func isWrongType(reply []byte) bool { return bytes.HasPrefix(reply, []byte("-WRONGTYPE")) }
 
 // isPersistent reports whether an error may last until an operator acts. As in Redis, such an error fails new requests but does not
 // unblock waiting clients.

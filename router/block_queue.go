@@ -3,6 +3,7 @@ package router
 import (
 	"container/list"
 	"slices"
+	"strings"
 	"time"
 
 	"codis/router/internal/routing"
@@ -15,6 +16,10 @@ const (
 	reprobeInterval = 10 * time.Second
 	// pingTicks is the PING interval, in ticks, on tracking and pub/sub connections.
 	pingTicks = 10
+	// maxOffers is the maximum number of pops that one probe causes.
+	maxOffers = 64
+	// busyQueue is how long a queue counts as busy after it has served a client.
+	busyQueue = int64(5 * time.Millisecond)
 )
 
 // blocker holds the queues of a loop's blocked clients.
@@ -22,6 +27,8 @@ type blocker struct {
 	l       *loop
 	queues  map[waitKey][]*waitQueue
 	entries int // one per client and key
+	// untried lists the clients whose first attempt has been postponed.
+	untried []*blocked
 }
 
 // waitKey is a key that clients wait for.
@@ -50,8 +57,12 @@ type waitQueue struct {
 	class   waitClass
 	slot    int
 	entries list.List // of *waitEntry
-	// ready is set if the key may hold an element for which no pop has been sent yet.
-	ready bool
+	// ready estimates the elements for which no pop has been sent yet.
+	ready int
+	// counted is set if the last probe has returned the key's length.
+	counted bool
+	// busyUntil is busyQueue after a client was last served.
+	busyUntil int64
 	// changed is set if the server no longer tracks the key, which then needs a probe. retry postpones the probe to the next tick.
 	// probing is set while a probe is in flight. typed is set while the key is known to have the right type.
 	changed, retry, probing, typed bool
@@ -69,6 +80,8 @@ type waitEntry struct {
 	// offered is set if this client's request in flight was sent in response to queue.ready. missed is set in an XREAD queue if the
 	// key has changed since the client's last request was sent. deferred is set if the entry is in w.deferred.
 	offered, missed, deferred bool
+	// round is the round of the last offer.
+	round uint64
 }
 
 func (bl *blocker) queueFor(key waitKey, class waitClass) *waitQueue {
@@ -105,12 +118,15 @@ func (q *waitQueue) add(w *blocked, take []byte) {
 	q.l.blocker.entries++
 }
 
-// remove deletes the entry from its queue. If the entry was woken, the next client is woken instead, because the server reports a
+// remove deletes the entry from its queue. If the entry was woken, the key is checked again, because the server reports a
 // push of many elements only once.
 func (e *waitEntry) remove() {
 	q, l := e.queue, e.queue.l
 	q.entries.Remove(e.element)
-	q.ready = q.ready || e.offered
+	if e.offered {
+		q.busyUntil = l.now + busyQueue
+		q.readyIf(!q.counted || !q.probing)
+	}
 	l.blocker.entries--
 	if q.entries.Len() > 0 {
 		return
@@ -122,8 +138,18 @@ func (e *waitEntry) remove() {
 
 // begin records that a pop for the entry's key is being sent.
 func (e *waitEntry) begin() {
-	if e.missed = false; !e.queue.class.shared {
-		e.offered, e.queue.ready = e.queue.ready, false
+	if e.missed = false; !e.queue.class.shared && e.queue.ready > 0 {
+		e.offered, e.round = true, e.queue.l.rounds
+		e.queue.ready--
+	}
+}
+
+func (e *waitEntry) isUncounted() bool { return !e.queue.counted }
+
+// readyIf makes at least one client try to pop.
+func (q *waitQueue) readyIf(condition bool) {
+	if condition {
+		q.ready = max(q.ready, 1)
 	}
 }
 
@@ -134,10 +160,33 @@ func (e *waitEntry) postpone() {
 }
 
 func (e *waitEntry) offer() {
-	if e.w.interrupted {
+	if e.w.untried {
+		e.queue.l.blocker.attemptAll()
+	} else if e.w.interrupted {
 		e.w.attempt()
 	} else {
 		e.w.take(e, e.w.park)
+	}
+}
+
+// isBehindOthers reports whether a new client of a busy queue has to wait for other clients on each of its keys.
+func (w *blocked) isBehindOthers() (busy bool) {
+	for _, e := range w.entries {
+		if !e.queue.counted || !e.queue.entries.Front().Value.(*waitEntry).w.waiting {
+			return false
+		}
+		busy = busy || w.s.l.now < e.queue.busyUntil
+	}
+	return busy
+}
+
+// attemptAll makes the postponed first attempts, which then share one write to each server.
+func (bl *blocker) attemptAll() {
+	for len(bl.untried) > 0 {
+		w := bl.untried[0]
+		if bl.untried[0], bl.untried, w.untried = nil, bl.untried[1:], false; w.s.blocked == w {
+			w.attempt()
+		}
 	}
 }
 
@@ -147,33 +196,36 @@ func (q *waitQueue) settle() {
 	if r == nil || q.entries.Len() == 0 {
 		return
 	}
-	if q.ready && q.class.shared {
+	if q.ready > 0 && q.class.shared {
 		q.offerAll()
-	} else if q.ready {
-		q.offerFirst(r)
+	} else {
+		for n := q.ready; n > 0 && q.ready > 0 && q.offerFirst(r); n-- {
+		}
 	}
 	if q.changed && !q.probing {
 		q.probe(q.l.servers[r.Master])
 	}
 }
 
-// offerFirst lets the longest-waiting client pop from the key. It skips clients that have a request in flight to another group,
-// which may be hung.
-func (q *waitQueue) offerFirst(r *routing.Route) {
+// offerFirst lets the longest-waiting client pop from the key, and reports whether there was one. It skips clients whose pop goes
+// into the same write, which keeps their order, and those that have a request in flight to another group, which may be hung.
+func (q *waitQueue) offerFirst(r *routing.Route) bool {
 	for element := q.entries.Front(); element != nil; element = element.Next() {
 		e := element.Value.(*waitEntry)
 		if !e.w.taking {
 			e.offer()
-			return
+			return true
 		}
-		if e.postpone(); e.w.slot != noSlot && q.l.table.Slots[e.w.slot] == r {
-			return
+		sameWrite := e.offered && q.counted && e.round == q.l.rounds
+		if e.postpone(); !sameWrite && e.w.slot != noSlot && q.l.table.Slots[e.w.slot] == r {
+			break
 		}
 	}
+	return false
 }
 
 func (q *waitQueue) offerAll() {
-	q.ready = false
+	q.ready = 0
 	for element := q.entries.Front(); element != nil; {
 		e := element.Value.(*waitEntry)
 		if element = element.Next(); e.w.taking {
@@ -185,20 +237,29 @@ func (q *waitQueue) offerAll() {
 	}
 }
 
-// probe reads the key's type on a tracked connection, which makes the server report the key's next change. A pop follows if the key
+func (q *waitQueue) poolKey() poolKey { return poolKey(q.key.db + trackedKeyBase) }
+
+var probeCommands = map[string]string{"list": "LLEN", "zset": "ZCARD", "stream": "TYPE"}
+
+// probe reads the key's length or type on a tracked connection, which makes the server report the key's next change. A pop follows if the key
 // exists, so no change is missed (COMMANDS B2).
 func (q *waitQueue) probe(srv *server) {
 	q.changed, q.at, q.probedAt = false, srv, q.l.now
-	b, err := srv.readyFor(poolKey(q.key.db+trackedKeyBase), len(q.key.name))
+	b, err := srv.readyIn(&srv.takes, q.poolKey())
+	if len(q.key.name) >= largeRequest {
+		b, err = srv.readyFor(q.poolKey(), len(q.key.name))
+	}
 	if err != nil {
-		q.ready, q.retry = true, true // a server without RESP3 is polled
+		q.ready, q.retry, q.counted = 1, true, false // a server without RESP3 is polled
 		return
 	}
 	q.probing = true
-	b.request(resp.AppendCommandStrings(nil, "TYPE", q.key.name), func(reply []byte) {
-		failed := resp.IsError(reply)
-		q.probing, q.typed = false, string(reply) == "+"+q.class.keyType+"\r\n"
-		q.ready = q.ready || q.typed || q.class.grouped || failed // deleting a stream unblocks its consumer groups
+	b.request(resp.AppendCommandStrings(nil, probeCommands[q.class.keyType], q.key.name), func(reply []byte) {
+		r, _, _ := resp.ParseReply(reply)
+		failed := resp.IsError(reply) && !isWrongType(reply)
+		q.probing, q.counted, q.typed = false, reply[0] == ':', r.Int > 0 || string(reply) == "+stream\r\n"
+		q.ready = max(q.ready, int(min(r.Int, maxOffers)))
+		q.readyIf(q.typed || q.class.grouped || failed) // deleting a stream unblocks its consumer groups
 		if q.retry = q.retry || failed || !b.tracks; !failed {
 			q.settle()
 		}
@@ -208,7 +269,12 @@ func (q *waitQueue) probe(srv *server) {
 // invalidateKey wakes the queues of a key that has changed.
 func (bl *blocker) invalidateKey(key waitKey) {
 	for _, q := range slices.Clone(bl.queues[key]) {
-		q.changed, q.ready, q.typed = true, true, false
+		// The reply to a probe in flight includes this change, unless that reply only waits for its marker.
+		if q.probing && q.counted && !strings.ContainsAny(key.name, "\r\n") {
+			continue
+		}
+		q.changed, q.typed = true, false
+		q.readyIf(true)
 		q.settle()
 	}
 }
@@ -258,8 +324,8 @@ func (bl *blocker) settle() {
 			q.changed, q.retry = true, false
 		}
 		// No server reports that an entry has become claimable, or that a consumer group was destroyed.
-		q.ready = q.ready || q.class.claims || q.class.grouped && bl.l.ticks%pingTicks == 0
-		if q.changed || q.ready {
+		q.readyIf(q.class.claims || q.class.grouped && bl.l.ticks%pingTicks == 0)
+		if q.changed || q.ready > 0 {
 			changed = append(changed, q)
 		}
 	}
@@ -270,7 +336,7 @@ func (bl *blocker) settle() {
 
 func (bl *blocker) tick() {
 	l := bl.l
-	if len(bl.queues) == 0 {
+	if bl.attemptAll(); len(bl.queues) == 0 {
 		return
 	}
 	lapsed := l.hadLease && !l.leased() // this node's table may be stale

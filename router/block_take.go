@@ -94,6 +94,9 @@ func (w *blocked) connection(slot int, consumes bool) *backend {
 	if r == nil || !l.leased() && l.needsLease(w.cmd) || consumes && l.servers[r.Master].lostSince != 0 {
 		return nil
 	}
+	if w.s.path.key = w.s.poolKey(); consumes && w.class.keyType == "list" && !slices.ContainsFunc(w.entries, (*waitEntry).isUncounted) {
+		w.s.path.key = w.entries[0].queue.poolKey() // a list's elements are the same in both protocols, so takes can share a write with probes
+	}
 	b, err := w.s.connectionFor(l.servers[r.Master], w.cmd, consumes)
 	if err != nil {
 		return nil

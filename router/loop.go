@@ -191,7 +191,7 @@ func (l *loop) EndRound() {
 // flush ends a round with one write per connection. It resumes sessions, sends requests, and only then sends replies, so that
 // servers start early. Connections that become dirty meanwhile are flushed too.
 func (l *loop) flush() {
-	for len(l.resumable)+len(l.dirtyBackends)+len(l.dirtySessions) > 0 {
+	for len(l.resumable)+len(l.dirtyBackends)+len(l.dirtySessions) > 0 || l.pubsub.batch.isDue() {
 		for i := 0; i < len(l.resumable); i++ {
 			l.memory.check()
 			if s := l.resumable[i]; s.pause == 0 && s.inPos < len(s.in) {
@@ -200,6 +200,9 @@ func (l *loop) flush() {
 		}
 		clear(l.resumable)
 		l.resumable = l.resumable[:0]
+		if l.pubsub.batch.isDue() {
+			l.pubsub.sendBatch()
+		}
 		for i := 0; i < len(l.dirtyBackends); i++ {
 			l.dirtyBackends[i].flush()
 		}
@@ -222,6 +225,7 @@ func (l *loop) adopt(t *routing.Table) {
 		l.table = t
 		return
 	}
+	l.blocker.attemptAll() // before their slots can be paused
 	l.tracker.adopt(t)
 	first := l.table.Epoch == 0 && t.Epoch > 0
 	relocated := l.table.Layout != t.Layout

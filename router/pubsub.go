@@ -29,7 +29,7 @@ import (
 type pubsub struct {
 	l         *loop
 	channels  map[subscription]*channel
-	unused    []subscription    // see flushUnused
+	batch     listenerBatch
 	handovers map[int]*handover // by group
 	expiring  map[waitKey]int   // see expireAt
 }
@@ -85,28 +85,6 @@ func kindOf(name string) subscriptionKind {
 		}
 	}
 	return toChannel
-}
-
-// A server closes the shared listener if a request or its confirmations exceed its limits, which are at least 1 MB.
-const (
-	maxChannelName = 512 << 10
-	batchBytes     = 16 << 10
-)
-
-// appendBatches encodes SUBSCRIBE or UNSUBSCRIBE for any number of subscriptions as commands of moderate size.
-func appendBatches(dst []byte, verb string, subs []subscription) []byte {
-	for len(subs) > 0 {
-		n, kind := 0, subs[0].kind
-		for size := 0; n < len(subs) && subs[n].kind == kind && size < batchBytes; n++ {
-			size += len(subs[n].name) + bulkOverhead
-		}
-		dst = resp.AppendBulkString(resp.AppendArray(dst, 1+n), kind.prefix()+verb)
-		for _, sub := range subs[:n] {
-			dst = resp.AppendBulkString(dst, sub.name)
-		}
-		subs = subs[n:]
-	}
-	return dst
 }
 
 // overSubscribed rejects a command that would exceed the client's subscription limit.
@@ -167,23 +145,8 @@ func (ps *pubsub) dropUnused(sub subscription) {
 		return
 	}
 	delete(ps.channels, sub)
-	ps.unused = append(ps.unused, sub)
-}
-
-// flushUnused unsubscribes the listeners from the subscriptions that dropUnused has removed.
-func (ps *pubsub) flushUnused() {
-	if len(ps.unused) == 0 {
-		return
-	}
-	frame := appendBatches(nil, "unsubscribe", ps.unused)
-	ps.unused = nil
-	if len(ps.channels) == 0 {
+	if ps.batch.changed = append(ps.batch.changed, sub); len(ps.channels) == 0 {
 		ps.channels = nil // a map never shrinks
-	}
-	for _, srv := range ps.l.servers {
-		if b := srv.currentListener(); b != nil {
-			b.sendConfirmed(frame, func([]byte) {})
-		}
 	}
 }
 
@@ -214,7 +177,6 @@ func (ps *pubsub) leaveAll(s *session) {
 	for sub := range s.subs.set {
 		ps.leave(s, sub)
 	}
-	ps.flushUnused()
 }
 
 // unsubscribe handles UNSUBSCRIBE, PUNSUBSCRIBE and SUNSUBSCRIBE.
@@ -236,7 +198,6 @@ func (ps *pubsub) unsubscribe(s *session, cmd *command.Command, args [][]byte) {
 		ps.leave(s, sub)
 		out = s.subs.appendEvent(out, s.protocol, kind.prefix()+"unsubscribe", sub)
 	}
-	ps.flushUnused()
 	if len(subs) == 0 {
 		out = s.subs.appendEvent(nil, s.protocol, kind.prefix()+"unsubscribe", subscription{kind: kind})
 	}

@@ -68,7 +68,9 @@ func (ps *pubsub) subscribe(s *session, cmd *command.Command, args [][]byte) (ta
 		p.reply = s.subs.appendEvent(p.reply, s.protocol, cmd.Name, subs[i])
 	}
 	s.limit()
-	frame, home := appendBatches(nil, "subscribe", subs), ps.homeGroups(s, cmd, args)
+	ps.batch.changed = append(ps.batch.changed, subs...)
+	ps.batch.subscribers++
+	home := ps.homeGroups(s, cmd, args)
 	for _, b := range listeners {
 		missing := &p.others
 		switch {
@@ -80,7 +82,7 @@ func (ps *pubsub) subscribe(s *session, cmd *command.Command, args [][]byte) (ta
 			missing = new(int)
 		}
 		*missing++
-		b.sendConfirmed(frame, func(reply []byte) { *missing--; p.onReply(b, reply) })
+		ps.batch.await(b, func(reply []byte, ambiguous bool) { *missing--; p.onReply(b, reply, ambiguous) })
 	}
 	p.timer = time.AfterFunc(confirmLimit, func() { l.post(func() { p.others = 0; p.settle() }) })
 	p.settle()
@@ -100,7 +102,7 @@ func (ps *pubsub) homeGroups(s *session, cmd *command.Command, args [][]byte) (g
 }
 
 // onReply handles one listener's confirmation.
-func (p *pendingSubscribe) onReply(b *backend, reply []byte) {
+func (p *pendingSubscribe) onReply(b *backend, reply []byte, ambiguous bool) {
 	switch ps := &b.l.pubsub; {
 	case b.state == backendClosed, isTransient(reply): // the next listener closes the client
 		b.l.post(func() { b.abort(errBackendClosed) })
@@ -108,11 +110,12 @@ func (p *pendingSubscribe) onReply(b *backend, reply []byte) {
 		if p.s.subs.active() && ps.relaysFrom(b.srv) {
 			p.s.abort()
 		}
+	case resp.IsError(reply) && ambiguous:
+		p.s.abort()
 	case resp.IsError(reply):
 		for _, sub := range p.added {
 			ps.leave(p.s, sub)
 		}
-		ps.flushUnused()
 		p.s.limit()
 		p.reply = bytes.Clone(reply)
 	}
@@ -139,7 +142,7 @@ func (ps *pubsub) flushMessages(s *session, cmd *command.Command, args [][]byte)
 	missing, home := 1, ps.homeGroups(s, cmd, args)
 	resume := s.awaitStep(step)
 	timer := time.AfterFunc(flushLimit, func() { l.post(resume) })
-	replied := func([]byte) {
+	replied := func([]byte, bool) {
 		if missing--; missing == 0 && timer.Stop() {
 			l.post(resume)
 		}
@@ -147,9 +150,9 @@ func (ps *pubsub) flushMessages(s *session, cmd *command.Command, args [][]byte)
 	for _, srv := range l.servers {
 		if b := srv.currentListener(); b != nil && !srv.hung && !b.lags(flushLimit) && (home == 0 || home&setOf(srv.Group) != 0) {
 			missing++
-			b.sendConfirmed(nil, replied)
+			ps.batch.await(b, replied)
 		}
 	}
-	replied(nil)
+	replied(nil, false)
 	return false
 }

@@ -486,7 +486,9 @@ func (b *backend) onInvalidation(message []byte) {
 		return
 	}
 	for _, key := range r.Array[1].Array {
-		b.l.blocker.invalidateKey(waitKey{b.key.db(), string(key.Str)})
+		if b.l.blocker.invalidateKey(waitKey{b.key.db(), string(key.Str)}); b.takes {
+			continue
+		}
 		b.l.tracker.invalidateKey(b.l.table.Placement.Slot(b.key.db(), key.Str), string(key.Str), b.key.base())
 		if b.l.hot != nil {
 			b.l.hot.InvalidateName(b.key.db(), key.Str)
@@ -500,10 +502,12 @@ func (b *backend) trackingLost() {
 		b.l.tracker.broadcast.invalidateAll()
 		return
 	}
-	if b.dedicated || b.takes || b.durable != nil { // invalidations from these connections are never used
+	if b.dedicated || b.durable != nil { // invalidations from these connections are never used
 		return
 	}
-	b.l.invalidateGroup(b.srv.Group)
+	if !b.takes {
+		b.l.invalidateGroup(b.srv.Group)
+	}
 	b.l.blocker.invalidateDB(b.srv, b.key.db())
 }
 
@@ -513,7 +517,7 @@ func (l *loop) pingTracked() {
 		return
 	}
 	for _, s := range l.servers {
-		for _, b := range s.conns {
+		for _, b := range slices.Concat(s.conns, s.takes) {
 			if b != nil && b.key.tracked() && b.state == backendReady {
 				b.sendInternal(pingFrame)
 			}

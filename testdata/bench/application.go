@@ -66,12 +66,16 @@ func (j *stackBench) measureQueue(ctx context.Context) error {
 	})
 }
 
-// compareWithGet reports a node's CPU time per operation, relative to a GET.
+// compareWithGet reports a node's CPU time per operation, relative to a GET. Fewer clients, such as the producers of a queue, share fewer writes.
 func (j *stackBench) compareWithGet(ctx context.Context, goal float64, next script) error {
 	stacks := append([]*stack{{name: direct, shape: demo.Shape{Groups: 1}}}, j.versions(demo.Shape{Nodes: 1, Groups: 3})...)
-	results, err := j.compare(ctx, stacks, closedLoop(j.clients, j.requests/4, get), closedLoop(j.clients, j.requests/4, next))
+	results, err := j.compare(ctx, stacks, closedLoop(j.clients, j.requests/4, get), closedLoop(j.clients, j.requests/4, next),
+		closedLoop(max(j.clients/10, 1), j.requests/10, get))
 	for i := 1; i < len(results); i++ {
 		j.add(stacks[i].name+": node CPU / GET", results[i][1].cpu/results[i][0].cpu, goal)
+		j.add(stacks[i].name+": node CPU / GET from a tenth of the clients", results[i][1].cpu/results[i][2].cpu, 0)
+		j.add(stacks[i].name+": server CPU / plain server", results[i][1].serverCPU/results[0][1].serverCPU, 0)
+		j.add(stacks[i].name+": p99 ms", results[i][1].p99, 0)
 		j.add(stacks[i].name+": throughput / plain server", results[i][1].ops/results[0][1].ops, 0)
 	}
 	return err
