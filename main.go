@@ -118,7 +118,7 @@ func serve(ctx context.Context, cfg config.Config, c *urfave.Context) error {
 }
 
 // release is the version of this source tree. TestVersionsAgree in admin/package lists the files that repeat it.
-const release = "1.0.0"
+const release = "1.1.0"
 
 // version replaces the reported version if the linker sets it.
 var version string

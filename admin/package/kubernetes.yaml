@@ -88,7 +88,7 @@ spec:
       containers:
         - name: guard
           command: [tini, --, sleep, infinity]
-          image: codis:1.0.0
+          image: codis:1.1.0
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -161,7 +161,7 @@ spec:
             - |
               while [ -e /maintenance/$CODIS_ID ]; do sleep 1; done
               CODIS_PASSWORD=$CLIENT_PASSWORD exec codis start --servers 3 --rejoin --admin-password-file /secret/admin-password
-          image: codis:1.0.0
+          image: codis:1.1.0
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -261,7 +261,7 @@ spec:
           containers:
             - name: codis
               command: ["codis","backup","/backups","--keep","7"]
-              image: codis:1.0.0
+              image: codis:1.1.0
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true
@@ -310,7 +310,7 @@ spec:
           containers:
             - name: codis
               command: ["sh","-c","eval \"exec ${RUN:-ls /backups}\""]
-              image: codis:1.0.0
+              image: codis:1.1.0
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true

@@ -26,7 +26,7 @@ if [ "${1:-}" != inside ]; then
 	cp "$work"/clone/bin/package/*.rpm "$root/codis.rpm"
 	cp "$work"/clone/bin/package/*.tar.gz "$root/codis.tar.gz"
 	cp "$0" "$work/codis" "$root"
-	releases="96f7fd7 d6c327a"
+	releases="96f7fd7 d6c327a 32ab132"
 	mkdir "$root/earlier"
 	git clone -q "$work/clone" "$work/earlier"
 	for commit in $releases; do
@@ -161,7 +161,7 @@ rpm --install --nodeps codis.rpm # its dependencies are there, as packages of De
 rpm --erase codis
 [ ! -e /usr/bin/codis ] || fail "the .rpm has left something"
 
-# Both package managers must rank this version, with or without its commit suffix, above the earlier 0+DATE.HASH versions.
+# Both package managers must rank this version, with or without its commit suffix, above the earlier versions.
 new=$(dpkg-deb --field codis.deb Version)
 for earlier in /earlier/*; do
 	old=$(dpkg-deb --field "$earlier"/*.deb Version)
