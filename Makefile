@@ -48,7 +48,7 @@ release-test: release ## Check that a second build gives the same files, and run
 	admin/package/release-test.sh
 
 package-test: ## Test the committed version's packages in a Debian chroot and under systemd-nspawn (needs root)
-	cd admin/package/schema && go run . ../kubernetes.yaml
+	cd admin/package/schema && go mod tidy -diff && go run . ../kubernetes.yaml
 	testdata/install.sh debootstrap systemd-nspawn
 	admin/package/test.sh
 
@@ -120,10 +120,16 @@ suite: build deps ## Run the Redis 7.0 test suite through a node: ARGS="--source
 	testdata/install.sh tclsh
 	go run ./testdata/suite $(ARGS)
 
-lint: ## Run gofmt, go vet and staticcheck
+# go mod tidy sees a package under testdata only if a package elsewhere imports it. go vet fails if tidy has dropped a module that one needs.
+lint: ## Run gofmt, go vet and staticcheck, and check that go.mod is tidy
+	go mod tidy -diff
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo "not formatted: run make fmt"; exit 1; }
 	go vet -tags mutants $(PACKAGES) ./testdata/sim ./testdata/kubernetes
 	$(STATICCHECK) -tags mutants $(PACKAGES) ./testdata/sim ./testdata/kubernetes
+
+.PHONY: vulncheck
+vulncheck: ## Check the dependencies and the Go toolchain for known vulnerabilities (needs the Internet)
+	go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 $(ARGS) .
 
 lint-scripts: ## Run shellcheck, ruff, ESLint, tsc --checkJs, actionlint and helm lint (needs npm and micromamba)
 	testdata/tools.sh bin/tools shellcheck

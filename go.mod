@@ -12,6 +12,7 @@ require (
 	github.com/hashicorp/go-hclog v1.6.3 // adapts raft's logger to slog
 	github.com/hashicorp/raft v1.8.0 // consensus on the table
 	github.com/hashicorp/raft-boltdb/v2 v2.3.1 // raft's log on disk
+	github.com/minio/minio-go/v7 v7.4.1 // backups to S3-compatible object storage
 	github.com/pires/go-proxyproto v0.15.0 // parses the PROXY protocol headers of load balancers
 	github.com/prometheus/client_golang v1.25.0 // /metrics
 	github.com/prometheus/client_model v0.6.3 // tests: reads gathered metrics
@@ -36,8 +37,6 @@ require (
 	golang.org/x/text v0.43.0 // files that were saved as UTF-16
 	google.golang.org/protobuf v1.36.12 // encodes OTLP messages
 )
-
-require github.com/minio/minio-go/v7 v7.4.1
 
 require (
 	github.com/armon/go-metrics v0.4.1 // indirect

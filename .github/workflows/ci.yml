@@ -31,3 +31,18 @@ jobs:
           node-version: 22
       - uses: mamba-org/setup-micromamba@v2
       - run: bash .ci/run
+
+  # This is not part of .ci/run, because its result changes without a commit.
+  vulnerabilities:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          check-latest: true # the toolchain that builds a release
+          cache: false
+      - run: make vulncheck
