@@ -21,6 +21,7 @@ import (
 
 	"codis/admin/fleet"
 	"codis/admin/fleet/supervisor"
+	"codis/admin/internal/colocate"
 	"codis/admin/internal/headroom"
 	"codis/admin/internal/operation"
 	"codis/admin/internal/warning"
@@ -177,11 +178,9 @@ type Ops struct {
 	headroom headroom.Tracker
 	surveys  memorySurveys
 	// disks is nil unless TrackHeadroom is running.
-	disks    atomic.Pointer[func() map[string]supervisor.Disk]
-	auto     autoRules
-	remedies remedyChecks
-	// skew is the latest result of WatchAutoRules.
-	skew atomic.Pointer[warning.Skew]
+	disks atomic.Pointer[func() map[string]supervisor.Disk]
+	// colocation adds and deletes the automatic rules.
+	colocation *colocate.Controller
 }
 
 // New returns an Ops, or an error if cfg is invalid.
@@ -190,8 +189,7 @@ func New(cfg Config) (*Ops, error) {
 		return nil, err
 	}
 	o := &Ops{cfg: cfg, log: cfg.Logger.With("component", "admin"), operations: Operations()}
-	o.remedies.wake, o.remedies.byCommand = make(chan struct{}, 1), map[string]remedyCheck{}
-	o.auto.turn, o.auto.refusals = make(chan struct{}, 1), map[string]autoRefusal{}
+	o.colocation = newColocation(o)
 	o.acks.pass = cfg.Store.Acked
 	return o, nil
 }
@@ -223,6 +221,9 @@ type Caller struct {
 	// user is nil if the client authenticated with a node password, or if an older node forwarded the command.
 	user *acl.User
 }
+
+// leaderCaller is the author of the changes that no client has requested.
+var leaderCaller = newCaller("the leader")
 
 // maxCaller is the maximum length of a caller's name in bytes. Every history entry stores such a name.
 const maxCaller = 128

@@ -9,12 +9,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
+	"codis/admin/internal/colocate"
 	"codis/admin/internal/operation"
 	"codis/migrate"
 	"codis/migrate/keyspace"
 	"codis/raftstore/topology"
+	"codis/router/affinity"
 )
 
 func colocateOperations() []Operation {
@@ -39,6 +40,26 @@ func colocateOperations() []Operation {
 		Examples: []string{"codis colocate lookup 1 celery"},
 	}}
 }
+
+func newColocation(o *Ops) *colocate.Controller {
+	return colocate.New(colocate.Config{
+		Store: o.cfg.Store, Mover: o.cfg.Mover, Measure: o.cfg.Redis.Measure, Health: o.cfg.Health, Usage: o.cfg.Usage,
+		JobTimeout: o.cfg.AttachTimeout, PreflightTimeout: o.cfg.PreflightTimeout, CountTimeout: o.cfg.CountTimeout, CountLimit: o.cfg.CountLimit,
+		Forward: func(ctx context.Context, client string, args [][]byte) ([]byte, error) {
+			return o.forward(ctx, newCaller(client), o.cfg.AttachTimeout, args)
+		},
+		ProposeAsLeader: func(ctx context.Context, body topology.Body) error { return o.propose(ctx, leaderCaller, body) },
+	})
+}
+
+// Colocate implements router.Config.Colocate. It returns context.DeadlineExceeded once there has been no progress for hold-deadline.
+func (o *Ops) Colocate(ctx context.Context, d affinity.Demand) error {
+	d.Client = o.via(d.Client).Name
+	return o.colocation.Demand(ctx, d)
+}
+
+// WatchAutoRules maintains the automatic co-location rules on the leader, until ctx is done.
+func (o *Ops) WatchAutoRules(ctx context.Context) { o.colocation.Watch(ctx) }
 
 // RuleChecker is a Mover that can run the preflight checks for a job that adds or deletes a co-location rule.
 type RuleChecker interface {
@@ -191,11 +212,11 @@ func (o *Ops) ruleAdd(ctx context.Context, who Caller, r RuleAdd) (RuleChanged, 
 		add.Rule.Base = r.Prefixes[0]
 	}
 	plan := func(ctx context.Context, s *topology.State) (ruleChange, error) {
-		rest, superseded := withoutSuperseded(s, add.Rule)
-		if _, err := simulate(rest, add); err != nil {
+		rest, superseded := colocate.WithoutSuperseded(s, add.Rule)
+		if _, err := colocate.Simulate(rest, add); err != nil {
 			return ruleChange{}, err
 		}
-		sizes, notes := o.measureUnit(ctx, rest, add.Rule)
+		sizes, notes := o.colocation.MeasureUnit(ctx, rest, add.Rule)
 		for _, prefix := range r.Prefixes {
 			if strings.HasSuffix(prefix, "*") {
 				notes = append(notes, migrate.Check{Name: "prefix", Result: migrate.ResultWarn, Text: fmt.Sprintf("prefix %q is literal: its * is not a wildcard", prefix)})
@@ -204,7 +225,7 @@ func (o *Ops) ruleAdd(ctx context.Context, who Caller, r RuleAdd) (RuleChanged, 
 		if add.Rule.Kind == topology.RuleSplit {
 			return ruleChange{add, 0, sizes, slices.Concat(notes, superseded, o.preflightSuperseded(ctx, s, r)), true}, nil
 		}
-		homes := slices.DeleteFunc(homeSlots(rest, sizes), func(slot int) bool { return r.Group != 0 && s.Slots[slot].Group != int(r.Group) })
+		homes := slices.DeleteFunc(colocate.HomeSlots(rest, sizes), func(slot int) bool { return r.Group != 0 && s.Slots[slot].Group != int(r.Group) })
 		if len(homes) == 0 {
 			return ruleChange{}, operation.Refuse(topology.CodeNoGroup, "see CODIS.SLOTS", "group %d does not exist or owns no slots", r.Group)
 		}
@@ -214,9 +235,10 @@ func (o *Ops) ruleAdd(ctx context.Context, who Caller, r RuleAdd) (RuleChanged, 
 		if superseded != nil { // the checks depend on where the deletion leaves the keys
 			return ruleChange{add, homes[0], sizes, slices.Concat(superseded, notes), !add.Rule.HasSlot()}, nil
 		}
-		change := o.checkHomes(ctx, o.cfg.ScanTimeout, s, add, sizes, homes)
-		change.checks = slices.Concat(notes, change.checks)
-		return change, nil
+		slot, checks := o.colocation.CheckHomes(ctx, o.cfg.ScanTimeout, s, add, homes)
+		placed := add
+		placed.Rule.Slot = slot
+		return ruleChange{placed, slot, sizes, slices.Concat(notes, checks), !add.Rule.HasSlot()}, nil
 	}
 	if r.Split { // it comes first, so that no transaction is left without a rule
 		changed, err := o.changeRule(ctx, who, r.RuleOptions, add.Rule, plan)
@@ -226,7 +248,7 @@ func (o *Ops) ruleAdd(ctx context.Context, who Caller, r RuleAdd) (RuleChanged, 
 		return changed, err
 	}
 	if !r.DryRun && o.cfg.Store.State().Superseded(add.Rule) != nil {
-		if _, err := plan(ctx, o.awaitRuleJob(ctx, add.Rule)); err != nil {
+		if _, err := plan(ctx, o.colocation.AwaitTurn(ctx, add.Rule)); err != nil {
 			return RuleChanged{}, err
 		}
 		if err := o.deleteSuperseded(ctx, who, r); err != nil {
@@ -236,45 +258,11 @@ func (o *Ops) ruleAdd(ctx context.Context, who Caller, r RuleAdd) (RuleChanged, 
 	return o.changeRule(ctx, who, r.RuleOptions, add.Rule, plan)
 }
 
-// checkHomes returns the change that adds a rule in the first of the slots whose group has room for it, or else in the first slot.
-func (o *Ops) checkHomes(ctx context.Context, timeout time.Duration, s *topology.State, add topology.RuleAdd, sizes map[int]keyspace.Load, homes []int) (best ruleChange) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	for _, add.Rule.Slot = range homes {
-		change := ruleChange{add, add.Rule.Slot, sizes, o.preflightRule(ctx, s, add), !add.Rule.HasSlot()}
-		if !slices.ContainsFunc(change.checks, func(c migrate.Check) bool { return c.Name == migrate.CheckMemory && c.Result != migrate.ResultOK }) {
-			return change
-		}
-		if best.body == nil {
-			best = change
-		}
-	}
-	return best
-}
-
-// homeSlots returns a slot of each group for a new rule, ordered by suitability: most matching data first, then fewest rules.
-func homeSlots(s *topology.State, sizes map[int]keyspace.Load) (slots []int) {
-	rules := map[int]int{}
-	for _, r := range s.Rules {
-		if r.Kind == topology.RulePin {
-			rules[s.Slots[r.Slot].Group]++
-		}
-	}
-	groups := sortedKeys(s.Groups)
-	slices.SortStableFunc(groups, func(a, b int) int { return cmp.Or(cmp.Compare(sizes[b].Bytes, sizes[a].Bytes), rules[a]-rules[b]) })
-	for _, group := range groups {
-		if slot, ok := s.SlotForRule(group); ok {
-			slots = append(slots, slot)
-		}
-	}
-	return slots
-}
-
 func (o *Ops) ruleDel(ctx context.Context, who Caller, r RuleDel) (RuleChanged, error) {
 	rule, _ := o.cfg.Store.State().Rule(r.Name)
 	return o.changeRule(ctx, who, r.RuleOptions, rule, func(ctx context.Context, s *topology.State) (ruleChange, error) {
 		del := topology.RuleDel{Name: r.Name, Options: r.limits(), Decline: s.Format >= topology.AutoRulesFormat}
-		if _, err := simulate(s, del); err != nil {
+		if _, err := colocate.Simulate(s, del); err != nil {
 			return ruleChange{}, err
 		}
 		rule, _ := s.Rule(r.Name)
@@ -282,31 +270,14 @@ func (o *Ops) ruleDel(ctx context.Context, who Caller, r RuleDel) (RuleChanged, 
 		if err != nil && !r.DryRun {
 			return ruleChange{}, err
 		}
-		sizes, notes := o.measureUnit(ctx, s, rule)
-		return ruleChange{del, rule.Slot, sizes, slices.Concat(separated, notes, o.preflightRule(ctx, s, del)), !rule.HasSlot()}, nil
+		sizes, notes := o.colocation.MeasureUnit(ctx, s, rule)
+		return ruleChange{del, rule.Slot, sizes, slices.Concat(separated, notes, o.colocation.Preflight(ctx, s, del)), !rule.HasSlot()}, nil
 	})
-}
-
-// simulate returns the state that would result from a command.
-func simulate(s *topology.State, body topology.Body) (*topology.State, error) {
-	next, outcome := topology.Apply(s, s.Epoch+1, topology.Command{Body: body})
-	return next, outcome.Err()
-}
-
-func (o *Ops) preflightRule(ctx context.Context, s *topology.State, body topology.Body) (report migrate.Report) {
-	planned, err := simulate(s, body)
-	if checker, ok := o.cfg.Mover.(RuleChecker); ok && err == nil {
-		report, err = checker.PreflightRule(ctx, planned)
-	}
-	if err != nil {
-		report = append(report, migrate.Check{Name: "preflight", Result: migrate.ResultFail, Text: err.Error()})
-	}
-	return report
 }
 
 // changeRule plans a change, and starts its job unless this is a dry run or a check fails.
 func (o *Ops) changeRule(ctx context.Context, who Caller, r RuleOptions, rule topology.Rule, plan func(context.Context, *topology.State) (ruleChange, error)) (RuleChanged, error) {
-	s, timeout := o.awaitRuleJob(ctx, rule), o.cfg.PreflightTimeout
+	s, timeout := o.colocation.AwaitTurn(ctx, rule), o.cfg.PreflightTimeout
 	if r.DryRun {
 		timeout = o.cfg.ScanTimeout
 	}
@@ -348,27 +319,10 @@ func (c ruleChange) plan(s *topology.State, limits topology.JobOptions) *RulePla
 	return p
 }
 
-// awaitRuleJob waits for the jobs that are in the way of a rule and making progress, so that a script can change several rules in a row.
-func (o *Ops) awaitRuleJob(ctx context.Context, rule topology.Rule) *topology.State {
-	ctx, cancel := context.WithTimeout(ctx, o.cfg.AttachTimeout)
-	defer cancel()
-	s, _ := o.awaitState(ctx, func(s *topology.State) bool {
-		return !slices.ContainsFunc(s.RuleJobs(), func(j topology.Job) bool {
-			other, _ := s.Rule(j.Rule)
-			inTheWay := s.Format < topology.RuleKindsFormat || other.Name == rule.Name || other.Overlaps(rule)
-			return inTheWay && !isHindered(j) && j.Progress.ETA <= int64(o.cfg.AttachTimeout.Seconds())
-		})
-	})
-	return s
-}
-
-// isHindered reports whether a job is paused or blocked.
-func isHindered(j topology.Job) bool { return j.State == topology.JobPaused || j.Reason != "" }
-
 // preflightSuperseded runs the checks for deleting the automatic rules that are in the way of an operator's rule.
 func (o *Ops) preflightSuperseded(ctx context.Context, s *topology.State, r RuleAdd) (report migrate.Report) {
 	for _, name := range s.Superseded(r.rule()) {
-		report = append(report, o.preflightRule(ctx, s, topology.RuleDel{Name: name, Options: r.limits()})...)
+		report = append(report, o.colocation.Preflight(ctx, s, topology.RuleDel{Name: name, Options: r.limits()})...)
 	}
 	return report
 }
@@ -394,28 +348,9 @@ func (o *Ops) deleteSuperseded(ctx context.Context, who Caller, r RuleAdd) error
 		if err := o.propose(ctx, who, topology.RuleDel{Name: name, Options: r.limits()}); err != nil {
 			return err
 		}
-		s, _ := o.awaitState(ctx, func(s *topology.State) bool {
-			_, running := s.JobFor(name)
-			return !running
-		})
-		if _, left := s.Rule(name); left {
+		if _, left := o.colocation.AwaitRule(ctx, name).Rule(name); left {
 			return operation.Refuse(topology.CodeBusy, "see CODIS.JOBS, and repeat this command", "automatic rule %s is in the way, and its deletion has not finished", name)
 		}
 	}
 	return nil
-}
-
-// withoutSuperseded returns the state that deleteSuperseded would leave, and a check that names the deleted rules.
-func withoutSuperseded(s *topology.State, r topology.Rule) (*topology.State, migrate.Report) {
-	names := s.Superseded(r)
-	if names == nil {
-		return s, nil
-	}
-	rest, when := *s, "first"
-	if r.Kind == topology.RuleSplit {
-		when = "too"
-	}
-	rest.Rules = slices.DeleteFunc(slices.Clone(s.Rules), func(old topology.Rule) bool { return slices.Contains(names, old.Name) })
-	return &rest, migrate.Report{{Name: "colocation", Result: migrate.ResultWarn,
-		Text: fmt.Sprintf("automatic rule %s is deleted %s, which distributes its keys", strings.Join(names, ", "), when)}}
 }

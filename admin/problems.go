@@ -47,7 +47,7 @@ func (o *Ops) warnings(state *topology.State, status raftstore.Status, health ma
 		State: state, Status: status, Servers: health, Prospects: o.failoverReadiness(state, health), PeerSecret: o.cfg.PeerSecret,
 		Held: o.holds.Observe(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: errorsByNode(o.cfg.TLSErrors),
 		ReloadErrors: errorsByNode(o.cfg.ReloadErrors), Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Nodes: o.nodeReports(),
-		Certificates: o.certificates(status.ID), Secrets: o.secretObservation(), Skew: o.skew.Load(), Contents: o.surveys.contents(), Now: now,
-		RuleFits: o.ruleFits,
+		Certificates: o.certificates(status.ID), Secrets: o.secretObservation(), Skew: o.colocation.Skew(), Contents: o.surveys.contents(), Now: now,
+		RuleFits: o.colocation.RuleFits,
 	})
 }

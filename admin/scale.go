@@ -194,7 +194,7 @@ func (o *Ops) FleetOperations() fleet.Operations {
 			return err
 		},
 		Rebalance: func(ctx context.Context, t topology.Task) (bool, error) {
-			defer o.suspendAutoRules(ctx)()
+			defer o.colocation.Suspend(ctx)()
 			s := o.cfg.Store.State()
 			if s.Unassigned() > 0 {
 				_, err := o.assignAuto(ctx, who, none{})

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"codis/admin/internal/colocate"
 	"codis/admin/internal/operation"
 	"codis/admin/internal/warning"
 	"codis/raftstore"
@@ -44,8 +45,8 @@ func (o *Ops) ServeForwarded(ctx context.Context, caller string, args [][]byte) 
 	who := newCaller(caller)
 	who.forwarded = true
 	var reply []byte
-	if len(args) == 2 && string(args[0]) == demandCommand {
-		reply = o.serveForwardedDemand(ctx, args[1])
+	if len(args) == 2 && string(args[0]) == colocate.DemandCommand {
+		reply = o.colocation.ServeForwarded(ctx, args[1])
 	} else {
 		reply = o.serve(ctx, who, args)
 	}
@@ -165,7 +166,7 @@ func (o *Ops) run(ctx context.Context, who Caller, args [][]byte) ([]byte, error
 		defer cancel()
 	}
 	if op.AwaitsRules && (local == nil || !local.leaderless()) {
-		resume := sync.OnceFunc(o.suspendAutoRules(ctx))
+		resume := sync.OnceFunc(o.colocation.Suspend(ctx))
 		defer resume()
 		if r, ok := request.(interface{ dry() bool }); ok && r.dry() {
 			resume()

@@ -74,7 +74,7 @@ func (o *Ops) separation(ctx context.Context, job topology.JobCreate, permitted 
 	state, record := o.record(ctx)
 	var texts, reasons []string
 	if state.AutoRules() && state.SoleGroup() != 0 && !permitted {
-		rules, state, reasons = o.recordedRules(ctx, state, record)
+		rules, state, reasons = o.colocation.RecordedRules(ctx, state, record)
 	}
 	for _, s := range affinity.Suggest(state, record) {
 		if s.Unnoticed() || state.SoleGroup() != 0 {

@@ -1,4 +1,4 @@
-package admin
+package colocate
 
 import (
 	"cmp"
@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"codis/migrate/redis"
@@ -21,8 +20,8 @@ import (
 // This file has the leader's side of colocate auto. It turns a node's affinity.Demand into rule jobs, within the limits.
 
 const (
-	// demandCommand carries a demand to the leader. Only nodes can send it.
-	demandCommand = "CODIS.DEMAND"
+	// DemandCommand carries a demand to the leader. Only nodes can send it.
+	DemandCommand = "CODIS.DEMAND"
 	// demandRetry is the interval at which a demand is retried while the cluster cannot act on it.
 	demandRetry = 100 * time.Millisecond
 	// demandChecks is the timeout of the preflight checks for an automatic rule. It is short because clients are waiting, and because
@@ -40,38 +39,22 @@ const (
 // errNotNow means that a demand should be retried.
 var errNotNow = errors.New("the cluster cannot add a rule now")
 
-// autoRules is the state of the automatic rules on the leader.
-type autoRules struct {
-	// turn has capacity one, and is full while a rule is being planned. It guards jobs.
-	turn chan struct{}
-	// jobs holds the start time of each job in the last hour that has counted against colocate-max-jobs.
-	jobs []time.Time
-
-	// mu guards the fields below, and is held while a rule is proposed.
-	mu sync.Mutex
-	// operators counts the commands in progress that a rule job would get in the way of.
-	operators int
-	// refusals is indexed by refusalKey.
-	refusals map[string]autoRefusal
-}
-
 type autoRefusal struct {
 	reason error
 	until  time.Time
 }
 
-// Colocate implements router.Config.Colocate. It returns context.DeadlineExceeded once there has been no progress for hold-deadline.
-func (o *Ops) Colocate(ctx context.Context, d affinity.Demand) error {
-	d.Client = o.via(d.Client).Name
+// Demand asks the leader to put keys in one slot. It returns context.DeadlineExceeded once there has been no progress for hold-deadline.
+func (c *Controller) Demand(ctx context.Context, d affinity.Demand) error {
 	for stalled := (time.Time{}); ; {
-		serve := o.forwardDemand
-		if o.cfg.Store.IsLeader() {
-			serve = o.serveDemand
+		serve := c.forwardDemand
+		if c.cfg.Store.IsLeader() {
+			serve = c.serveDemand
 		}
 		if err := serve(ctx, d); !errors.Is(err, errNotNow) {
 			return err
 		}
-		if stalled = cmp.Or(stalled, time.Now()); time.Since(stalled) >= o.holdDeadline() {
+		if stalled = cmp.Or(stalled, time.Now()); time.Since(stalled) >= c.holdDeadline() {
 			return context.DeadlineExceeded
 		}
 		if period.Sleep(ctx, demandRetry) != nil {
@@ -80,14 +63,14 @@ func (o *Ops) Colocate(ctx context.Context, d affinity.Demand) error {
 	}
 }
 
-func (o *Ops) holdDeadline() time.Duration {
-	return o.cfg.Store.State().Settings.Duration("hold-deadline")
+func (c *Controller) holdDeadline() time.Duration {
+	return c.cfg.Store.State().Settings.Duration("hold-deadline")
 }
 
 // forwardDemand sends a demand to the leader, which replies with the reason for a refusal, an empty string, or an error for errNotNow.
-func (o *Ops) forwardDemand(ctx context.Context, d affinity.Demand) error {
+func (c *Controller) forwardDemand(ctx context.Context, d affinity.Demand) error {
 	text, _ := json.Marshal(d) // cannot fail
-	reply, err := o.forward(ctx, newCaller(d.Client), o.cfg.AttachTimeout, [][]byte{[]byte(demandCommand), text})
+	reply, err := c.cfg.Forward(ctx, d.Client, [][]byte{[]byte(DemandCommand), text})
 	switch r, _, invalid := resp.ParseReply(reply); {
 	case err != nil || invalid != nil || r.Kind != resp.KindBulk:
 		return errNotNow
@@ -97,12 +80,12 @@ func (o *Ops) forwardDemand(ctx context.Context, d affinity.Demand) error {
 	return nil
 }
 
-// serveForwardedDemand is the other side of forwardDemand.
-func (o *Ops) serveForwardedDemand(ctx context.Context, text []byte) []byte {
+// ServeForwarded serves the argument of a DemandCommand, and returns the reply for forwardDemand.
+func (c *Controller) ServeForwarded(ctx context.Context, text []byte) []byte {
 	var d affinity.Demand
 	err := json.Unmarshal(text, &d)
 	if err == nil && len(d.Family) > 0 && len(d.Keys) > 0 {
-		err = o.serveDemand(ctx, d)
+		err = c.serveDemand(ctx, d)
 	}
 	switch {
 	case errors.Is(err, errNotNow):
@@ -115,18 +98,18 @@ func (o *Ops) serveForwardedDemand(ctx context.Context, text []byte) []byte {
 
 // serveDemand runs rule jobs until the keys of a demand are in one slot. It also returns nil after a while if the jobs are still making
 // progress, and the node then repeats the demand.
-func (o *Ops) serveDemand(parent context.Context, d affinity.Demand) error {
-	ctx, cancel := context.WithTimeout(parent, o.cfg.AttachTimeout/2)
+func (c *Controller) serveDemand(parent context.Context, d affinity.Demand) error {
+	ctx, cancel := context.WithTimeout(parent, c.cfg.JobTimeout/2)
 	defer cancel()
-	if mover, ok := o.cfg.Mover.(interface{ Expedite(int, []byte) func() }); ok && d.Eager {
+	if mover, ok := c.cfg.Mover.(scheduler); ok && d.Eager {
 		for _, key := range d.Names {
 			defer mover.Expedite(key.DB, key.Name)()
 		}
 	}
 	for {
-		blockers, err := o.advance(ctx, d)
+		blockers, err := c.advance(ctx, d)
 		if err == nil && len(blockers) > 0 {
-			err = o.awaitProgress(ctx, blockers)
+			err = c.awaitProgress(ctx, blockers)
 		}
 		if ctx.Err() != nil && parent.Err() == nil && len(blockers) > 0 {
 			return nil
@@ -138,10 +121,10 @@ func (o *Ops) serveDemand(parent context.Context, d affinity.Demand) error {
 }
 
 // awaitProgress waits until one of the jobs has finished or completed a cutover. It returns errNotNow if all are hindered.
-func (o *Ops) awaitProgress(ctx context.Context, jobs []topology.Job) error {
+func (c *Controller) awaitProgress(ctx context.Context, jobs []topology.Job) error {
 	var stuck bool
-	_, ok := o.awaitState(ctx, func(s *topology.State) bool {
-		stuck = !o.cfg.Store.IsLeader() || !slices.ContainsFunc(jobs, func(j topology.Job) bool { return !isHindered(s.Jobs[j.ID]) })
+	_, ok := c.awaitState(ctx, func(s *topology.State) bool {
+		stuck = !c.cfg.Store.IsLeader() || !slices.ContainsFunc(jobs, func(j topology.Job) bool { return !isHindered(s.Jobs[j.ID]) })
 		return stuck || slices.ContainsFunc(jobs, func(j topology.Job) bool {
 			now, exists := s.Jobs[j.ID]
 			return !exists || now.State.Finished() || now.Progress.SlotsDone != j.Progress.SlotsDone
@@ -154,22 +137,22 @@ func (o *Ops) awaitProgress(ctx context.Context, jobs []topology.Job) error {
 }
 
 // advance starts the next job for a demand. It returns the jobs to wait for before the next step, or none if the keys are in one slot.
-func (o *Ops) advance(ctx context.Context, d affinity.Demand) (blockers []topology.Job, _ error) {
-	if blockers = changingKeys(o.cfg.Store.State(), d); blockers != nil {
-		if hasArrived(o.cfg.Store.State(), d, blockers) {
+func (c *Controller) advance(ctx context.Context, d affinity.Demand) (blockers []topology.Job, _ error) {
+	if blockers = changingKeys(c.cfg.Store.State(), d); blockers != nil {
+		if hasArrived(c.cfg.Store.State(), d, blockers) {
 			return nil, nil
 		}
 		return blockers, nil
 	}
 	select {
-	case o.auto.turn <- struct{}{}:
-		defer func() { <-o.auto.turn }()
+	case c.turn <- struct{}{}:
+		defer func() { <-c.turn }()
 	case <-ctx.Done():
 		return nil, errNotNow
 	}
-	s := o.cfg.Store.State()
+	s := c.cfg.Store.State()
 	switch blockers = changingKeys(s, d); {
-	case !o.cfg.Store.IsLeader():
+	case !c.cfg.Store.IsLeader():
 		return nil, errNotNow
 	case !s.AutoRules():
 		return nil, errors.New("the setting colocate is not auto")
@@ -178,9 +161,9 @@ func (o *Ops) advance(ctx context.Context, d affinity.Demand) (blockers []topolo
 	}
 	var reasons affinity.Reasons
 	for _, option := range affinity.Options(s, s.Placement(), d) {
-		err := cmp.Or(option.Err, o.auto.refusalOf(s, option.Rule))
+		err := cmp.Or(option.Err, c.refusalOf(s, option.Rule))
 		if err == nil {
-			blockers, err = o.addAutomatic(ctx, s, option.Step)
+			blockers, err = c.addAutomatic(ctx, s, option.Step)
 		}
 		if err == nil || errors.Is(err, errNotNow) {
 			return blockers, err
@@ -229,76 +212,75 @@ func jobsInTheWay(s *topology.State, r topology.Rule) []topology.Job {
 }
 
 // addAutomatic starts the job for a step, unless that exceeds a limit. It returns that job, or those that must finish first.
-func (o *Ops) addAutomatic(ctx context.Context, s *topology.State, step affinity.Step) ([]topology.Job, error) {
-	a, scans := &o.auto, step.Rule.Kind != topology.RuleExact
-	if limit := step.Limit(s, "colocate-max-jobs"); scans && a.recentJobs(s, time.Now()) >= limit {
+func (c *Controller) addAutomatic(ctx context.Context, s *topology.State, step affinity.Step) ([]topology.Job, error) {
+	scans := step.Rule.Kind != topology.RuleExact
+	if limit := step.Limit(s, "colocate-max-jobs"); scans && c.recentJobs(s, time.Now()) >= limit {
 		return nil, fmt.Errorf("the limit of %d jobs per hour is reached (colocate-max-jobs)", limit)
 	}
 	if blockers := jobsInTheWay(s, step.Rule); blockers != nil {
 		return blockers, nil
 	}
-	if a.operatorActive() {
+	if c.operatorActive() {
 		return nil, errNotNow
 	}
-	add, err := o.planAutomatic(ctx, s, step)
-	if err != nil && (ctx.Err() != nil || !o.mastersRespond(ctx, o.cfg.Store.State(), groupsOfRule(s, step.Rule))) {
+	add, err := c.planAutomatic(ctx, s, step)
+	if err != nil && (ctx.Err() != nil || !c.mastersRespond(ctx, c.cfg.Store.State(), groupsOfRule(s, step.Rule))) {
 		return nil, errNotNow
 	}
 	if err != nil {
-		a.refuse(s, step.Rule, err, refusalExpiry)
+		c.refuse(s, step.Rule, err, refusalExpiry)
 		return nil, err
 	}
-	job, err := o.proposeAutomatic(ctx, s, add)
+	job, err := c.proposeAutomatic(ctx, s, add)
 	if err != nil {
 		return nil, err
 	}
 	if scans {
-		a.jobs = append(a.jobs, time.Now())
+		c.jobs = append(c.jobs, time.Now())
 	}
 	return []topology.Job{job}, nil
 }
 
 // planAutomatic returns the command for a step, with the best slot that passes the checks.
-func (o *Ops) planAutomatic(ctx context.Context, s *topology.State, step affinity.Step) (topology.RuleAdd, error) {
+func (c *Controller) planAutomatic(ctx context.Context, s *topology.State, step affinity.Step) (topology.RuleAdd, error) {
 	add := topology.RuleAdd{Rule: step.Rule, Replace: true, Options: topology.JobOptions{Consent: true}}
-	sizes, homes, err := o.homesFor(ctx, s, step, demandSample)
+	homes, err := c.homesFor(ctx, s, step, demandSample)
 	if err != nil {
 		return add, err
 	}
 	if step.Wider != nil {
-		add.Rule.Auto.Obstacle = o.obstacleTo(ctx, s, *step.Wider)
+		add.Rule.Auto.Obstacle = c.obstacleTo(ctx, s, *step.Wider)
 	}
 	idle := *s // migrations will yield
 	idle.Jobs = maps.Clone(s.Jobs)
 	maps.DeleteFunc(idle.Jobs, func(_ uint64, j topology.Job) bool { return j.Rule == "" })
-	change := o.checkHomes(ctx, demandChecks, &idle, add, sizes, homes)
-	if change.checks.Err() != nil { // the short timeout may be the only cause, so retry with the full one
-		change = o.checkHomes(ctx, o.cfg.PreflightTimeout, &idle, add, sizes, homes)
+	slot, checks := c.CheckHomes(ctx, demandChecks, &idle, add, homes)
+	if checks.Err() != nil { // the short timeout may be the only cause, so retry with the full one
+		slot, checks = c.CheckHomes(ctx, c.cfg.PreflightTimeout, &idle, add, homes)
 	}
-	if err := change.checks.Err(); err != nil {
+	if err := checks.Err(); err != nil {
 		return add, fmt.Errorf("a check failed: %w", err)
 	}
-	add.Rule.Slot = change.slot
+	add.Rule.Slot = slot
 	return add, nil
 }
 
 // proposeAutomatic interrupts the migrations and commits a rule that was planned for state s, unless that plan is outdated or an
 // operator's command is in progress.
-func (o *Ops) proposeAutomatic(ctx context.Context, s *topology.State, add topology.RuleAdd) (topology.Job, error) {
-	if mover, ok := o.cfg.Mover.(interface{ Yield() func() }); ok {
+func (c *Controller) proposeAutomatic(ctx context.Context, s *topology.State, add topology.RuleAdd) (topology.Job, error) {
+	if mover, ok := c.cfg.Mover.(scheduler); ok {
 		defer mover.Yield()()
 	}
-	if !o.awaitYield(ctx) {
+	if !c.awaitYield(ctx) {
 		return topology.Job{}, errNotNow
 	}
-	a := &o.auto
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	latest := o.cfg.Store.State()
-	if a.operators > 0 || !latest.AutoRules() || !slices.Equal(overlappingRules(s, add.Rule), overlappingRules(latest, add.Rule)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	latest := c.cfg.Store.State()
+	if c.operators > 0 || !latest.AutoRules() || !slices.Equal(overlappingRules(s, add.Rule), overlappingRules(latest, add.Rule)) {
 		return topology.Job{}, errNotNow
 	}
-	out, err := o.cfg.Store.Propose(ctx, topology.Command{Who: add.Rule.Auto.Client, Body: add})
+	out, err := c.cfg.Store.Propose(ctx, topology.Command{Who: add.Rule.Auto.Client, Body: add})
 	if cmp.Or(err, out.Err()) != nil {
 		return topology.Job{}, errNotNow
 	}
@@ -306,13 +288,13 @@ func (o *Ops) proposeAutomatic(ctx context.Context, s *topology.State, add topol
 }
 
 // awaitYield reports whether the migrations have abandoned or finished their batches. It gives up on one that is hindered.
-func (o *Ops) awaitYield(ctx context.Context) bool {
+func (c *Controller) awaitYield(ctx context.Context) bool {
 	migrating := func(s *topology.State, test func(topology.Job) bool) bool {
 		return slices.ContainsFunc(slices.Collect(maps.Values(s.Jobs)), func(j topology.Job) bool { return j.Rule == "" && len(j.Batches) > 0 && test(j) })
 	}
 	for ctx.Err() == nil {
-		limited, cancel := context.WithTimeout(ctx, o.holdDeadline())
-		s, done := o.awaitState(limited, func(s *topology.State) bool { return !migrating(s, func(topology.Job) bool { return true }) })
+		limited, cancel := context.WithTimeout(ctx, c.holdDeadline())
+		s, done := c.awaitState(limited, func(s *topology.State) bool { return !migrating(s, func(topology.Job) bool { return true }) })
 		if cancel(); done || migrating(s, isHindered) {
 			return done
 		}
@@ -336,32 +318,32 @@ func refusalKey(s *topology.State, r topology.Rule) string {
 }
 
 // refuse remembers for a while why a rule cannot be added.
-func (a *autoRules) refuse(s *topology.State, r topology.Rule, reason error, duration time.Duration) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+func (c *Controller) refuse(s *topology.State, r topology.Rule, reason error, duration time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	now := time.Now()
-	maps.DeleteFunc(a.refusals, func(_ string, r autoRefusal) bool { return now.After(r.until) })
-	a.refusals[refusalKey(s, r)] = autoRefusal{reason, now.Add(duration)}
+	maps.DeleteFunc(c.refusals, func(_ string, r autoRefusal) bool { return now.After(r.until) })
+	c.refusals[refusalKey(s, r)] = autoRefusal{reason, now.Add(duration)}
 }
 
 // refusalOf returns the remembered reason why a rule cannot be added, or nil.
-func (a *autoRules) refusalOf(s *topology.State, r topology.Rule) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+func (c *Controller) refusalOf(s *topology.State, r topology.Rule) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	if r.DB == nil {
 		return nil
 	}
-	if refusal := a.refusals[refusalKey(s, r)]; time.Now().Before(refusal.until) {
+	if refusal := c.refusals[refusalKey(s, r)]; time.Now().Before(refusal.until) {
 		return refusal.reason
 	}
 	return nil
 }
 
 // recentJobs returns the number of jobs in the last hour, for comparison with colocate-max-jobs. See jobUnit for long jobs.
-func (a *autoRules) recentJobs(s *topology.State, now time.Time) int {
+func (c *Controller) recentJobs(s *topology.State, now time.Time) int {
 	since := now.Add(-time.Hour)
-	a.jobs = slices.DeleteFunc(a.jobs, func(at time.Time) bool { return at.Before(since) })
-	n := len(a.jobs)
+	c.jobs = slices.DeleteFunc(c.jobs, func(at time.Time) bool { return at.Before(since) })
+	n := len(c.jobs)
 	for _, j := range s.Jobs {
 		if r, _ := s.Rule(j.Rule); r.Auto != nil && r.Kind != topology.RuleExact && j.EndedAt > since.UnixMilli() {
 			n += int((j.EndedAt - max(j.CreatedAt, since.UnixMilli())) / jobUnit.Milliseconds())
@@ -370,51 +352,11 @@ func (a *autoRules) recentJobs(s *topology.State, now time.Time) int {
 	return n
 }
 
-func (a *autoRules) operatorActive() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.operators > 0
-}
-
-// suspendAutoRules waits for the jobs of automatic rules that are making progress. No other one starts until resume is called.
-func (o *Ops) suspendAutoRules(ctx context.Context) (resume func()) {
-	count := func(n int) {
-		o.auto.mu.Lock()
-		defer o.auto.mu.Unlock()
-		o.auto.operators += n
-	}
-	count(1)
-	o.awaitState(ctx, func(s *topology.State) bool {
-		return !slices.ContainsFunc(s.RuleJobs(), func(j topology.Job) bool {
-			hopeless := j.State == topology.JobPaused || j.Reason != "" && time.Since(time.UnixMilli(j.CreatedAt)) > o.cfg.AttachTimeout
-			return s.IsAutomatic(j) && !hopeless
-		})
-	})
-	return func() { count(-1) }
-}
-
-// awaitState returns the first state that satisfies a condition. Once ctx is done, it returns the latest one and false.
-func (o *Ops) awaitState(ctx context.Context, condition func(*topology.State) bool) (*topology.State, bool) {
-	changed, end := o.cfg.Store.Subscribe()
-	defer end()
-	for {
-		s := o.cfg.Store.State()
-		if condition(s) {
-			return s, true
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return s, false
-		}
-	}
-}
-
 // mastersRespond reports whether each of the groups has a master that responds, has been probed and is not being replaced.
-func (o *Ops) mastersRespond(ctx context.Context, s *topology.State, groups []int) bool {
+func (c *Controller) mastersRespond(ctx context.Context, s *topology.State, groups []int) bool {
 	var masters []redis.Target
 	for _, id := range groups {
-		if s.Groups[id].Promotion != nil || o.cfg.Health()[s.Groups[id].Master].Memory <= 0 {
+		if s.Groups[id].Promotion != nil || c.cfg.Health()[s.Groups[id].Master].Memory <= 0 {
 			return false
 		}
 		masters = append(masters, masterOf(s, id))
@@ -422,29 +364,20 @@ func (o *Ops) mastersRespond(ctx context.Context, s *topology.State, groups []in
 	return !slices.ContainsFunc(redis.InspectAll(ctx, masters), func(f redis.Seen) bool { return f.Err != nil || f.Role != redis.RoleMaster })
 }
 
-func groupsWithSlots(s *topology.State) map[int]bool {
-	groups := map[int]bool{}
-	for _, slot := range s.Slots {
-		groups[slot.Group] = true
-	}
-	delete(groups, 0)
-	return groups
-}
-
-// recordedRules returns the automatic rules that the recorded traffic needs before a cluster gets its second group, and the state after
+// RecordedRules returns the automatic rules that the recorded traffic needs before a cluster gets its second group, and the state after
 // adding them. If some of the traffic cannot get a rule, reasons explains why.
-func (o *Ops) recordedRules(ctx context.Context, s *topology.State, record affinity.Record) (adds []topology.RuleAdd, _ *topology.State, reasons []string) {
+func (c *Controller) RecordedRules(ctx context.Context, s *topology.State, record affinity.Record) (adds []topology.RuleAdd, _ *topology.State, reasons []string) {
 	demands := affinity.Recorded(s, record)
 	for len(demands) > 0 {
 		step, err := affinity.Plan(s, s.Placement(), demands[0])
 		var homes []int
 		if err == nil && step != nil {
-			_, homes, err = o.homesFor(ctx, s, *step, demandSample)
+			homes, err = c.homesFor(ctx, s, *step, demandSample)
 		}
 		if err == nil && step != nil {
 			add, next := topology.RuleAdd{Rule: step.Rule, Replace: true}, s
 			add.Rule.Slot = homes[0]
-			if next, err = simulate(s, add); err == nil {
+			if next, err = Simulate(s, add); err == nil {
 				adds, s = append(adds, add), next
 				continue
 			}

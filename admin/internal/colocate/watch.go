@@ -1,4 +1,4 @@
-package admin
+package colocate
 
 import (
 	"bytes"
@@ -27,12 +27,9 @@ const (
 	deletionBurst = 200
 )
 
-// leaderCaller is the author of the changes that WatchAutoRules and WatchProblems make.
-var leaderCaller = newCaller("the leader")
-
-// ruleWatch is the leader's state for WatchAutoRules.
+// ruleWatch is the leader's state for Watch.
 type ruleWatch struct {
-	*Ops
+	*Controller
 	// unusedSince holds the time from which no key of a rule for exact keys has been seen, by name.
 	unusedSince map[string]time.Time
 	// paidUntil is when the limit on deletions will be fully refilled.
@@ -41,14 +38,14 @@ type ruleWatch struct {
 	blocked map[uint64]bool
 }
 
-// WatchAutoRules runs on the leader until ctx is done. It measures the rules to report those that defeat sharding, deletes unused rules
+// Watch runs on the leader until ctx is done. It measures the rules to report those that defeat sharding, deletes unused rules
 // for exact keys, checks the suggested rules, and abandons automatic jobs that stay blocked.
-func (o *Ops) WatchAutoRules(ctx context.Context) {
-	defer o.skew.Store(nil)
+func (c *Controller) Watch(ctx context.Context) {
+	defer c.skew.Store(nil)
 	var checking sync.WaitGroup
 	defer checking.Wait()
-	checking.Go(func() { o.checkRemedies(ctx) })
-	w := &ruleWatch{Ops: o, unusedSince: map[string]time.Time{}}
+	checking.Go(func() { c.checkRemedies(ctx) })
+	w := &ruleWatch{Controller: c, unusedSince: map[string]time.Time{}}
 	for {
 		select {
 		case <-period.After(watchEvery):
@@ -59,10 +56,13 @@ func (o *Ops) WatchAutoRules(ctx context.Context) {
 	}
 }
 
+// Skew returns the latest load of the rules, or nil unless Watch is running and there are rules on several groups.
+func (c *Controller) Skew() *warning.Skew { return c.skew.Load() }
+
 func (w *ruleWatch) check(ctx context.Context, now time.Time) {
 	s := w.cfg.Store.State()
 	w.abandonBlocked(ctx, s)
-	sizes := w.measureRules(ctx, s, skewSample)
+	sizes := w.MeasureRules(ctx, s, skewSample)
 	w.skew.Store(w.skewOf(ctx, s, sizes))
 	w.deleteUnused(ctx, s, sizes, now)
 }
@@ -78,15 +78,15 @@ func (w *ruleWatch) abandonBlocked(ctx context.Context, s *topology.State) {
 			!w.mastersRespond(ctx, s, groupsOfRule(s, r)) {
 			continue
 		}
-		if w.blocked[j.ID] = true; was[j.ID] && w.propose(ctx, leaderCaller, topology.JobSetState{ID: j.ID, State: topology.JobFailed, Reason: j.Reason}) == nil {
-			w.auto.refuse(s, r, fmt.Errorf("its job %d has failed: %s", j.ID, j.Reason), abandonedExpiry)
+		if w.blocked[j.ID] = true; was[j.ID] && w.cfg.ProposeAsLeader(ctx, topology.JobSetState{ID: j.ID, State: topology.JobFailed, Reason: j.Reason}) == nil {
+			w.refuse(s, r, fmt.Errorf("its job %d has failed: %s", j.ID, j.Reason), abandonedExpiry)
 		}
 	}
 }
 
 // deleteUnused deletes the automatic rules for exact keys that are redundant, or have placed no existing key for exactIdle. The state
 // refuses that during a migration.
-func (w *ruleWatch) deleteUnused(ctx context.Context, s *topology.State, sizes ruleSizes, now time.Time) {
+func (w *ruleWatch) deleteUnused(ctx context.Context, s *topology.State, sizes Sizes, now time.Time) {
 	maps.DeleteFunc(w.unusedSince, func(name string, _ time.Time) bool { return sizes[name] == nil })
 	for _, r := range s.Rules {
 		size, measured := sizes[r.Name][s.Slots[r.Slot].Group]
@@ -97,18 +97,15 @@ func (w *ruleWatch) deleteUnused(ctx context.Context, s *topology.State, sizes r
 		if _, known := w.unusedSince[r.Name]; !known {
 			w.unusedSince[r.Name] = now
 		}
-		if now.Sub(w.unusedSince[r.Name]) < exactIdle && !isRedundant(s, r) || w.paidUntil.Sub(now) >= deletionBurst*deletionCost || !s.AutoRules() || w.auto.operatorActive() {
+		if now.Sub(w.unusedSince[r.Name]) < exactIdle && !isRedundant(s, r) || w.paidUntil.Sub(now) >= deletionBurst*deletionCost || !s.AutoRules() || w.operatorActive() {
 			continue
 		}
-		if w.propose(ctx, leaderCaller, topology.RuleDel{Name: r.Name, Unused: true}) != nil {
+		if w.cfg.ProposeAsLeader(ctx, topology.RuleDel{Name: r.Name, Unused: true}) != nil {
 			return
 		}
 		w.paidUntil = slices.MaxFunc([]time.Time{now, w.paidUntil}, time.Time.Compare).Add(deletionCost)
 		limited, cancel := context.WithTimeout(ctx, watchEvery)
-		w.awaitState(limited, func(s *topology.State) bool {
-			_, running := s.JobFor(r.Name)
-			return !running
-		})
+		w.AwaitRule(limited, r.Name)
 		cancel()
 	}
 }
@@ -135,7 +132,7 @@ func isRedundant(s *topology.State, r topology.Rule) bool {
 }
 
 // skewOf returns the load of the rules and of the whole cluster, or nil if there are no rules on several groups.
-func (w *ruleWatch) skewOf(ctx context.Context, s *topology.State, sizes ruleSizes) *warning.Skew {
+func (w *ruleWatch) skewOf(ctx context.Context, s *topology.State, sizes Sizes) *warning.Skew {
 	owners := groupsWithSlots(s)
 	if len(s.Rules) == 0 || len(owners) < 2 {
 		return nil

@@ -1,6 +1,7 @@
-package admin
+package colocate
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -11,15 +12,15 @@ import (
 )
 
 func TestExactRuleIsDeletedWhenItsKeysHaveBeenGone(t *testing.T) {
-	server, servers := resptest.StartRedis(t), admintest.NewServers()
-	servers.List[server.Addr] = servers.List["127.0.0.1:7000"]
-	c := newCluster(t, servers)
-	c.mustSend(t, "CODIS.GROUP", "ADD", "1", server.Addr)
-	c.mustSend(t, "CODIS.ASSIGN", "AUTO")
+	server, c := resptest.StartRedis(t), admintest.NewCluster(t)
+	c.MustApply(t, topology.GroupAdd{ID: 1, Servers: []topology.Server{{Addr: server.Addr}}})
+	c.MustApply(t, topology.SlotsAssign{Ranges: []topology.SlotRange{{End: topology.SlotCount - 1, Group: 1}}})
 	c.MustApply(t, topology.RuleAdd{Rule: topology.Rule{Name: "pair", DB: new(3), Kind: topology.RuleExact, Auto: &topology.Automatic{Command: "RENAME"},
 		Prefixes: []string{topology.ExactKey([]byte("a")), topology.ExactKey([]byte("b"))}}})
-	w := &ruleWatch{Ops: c.nodes["n1"].ops, unusedSince: map[string]time.Time{}}
-	w.cfg.Redis.Measure = keyspace.Measure
+	w := &ruleWatch{unusedSince: map[string]time.Time{}, Controller: New(Config{
+		Store: c.Nodes["n1"], Measure: keyspace.Measure, CountTimeout: time.Minute, CountLimit: 1000,
+		ProposeAsLeader: func(_ context.Context, body topology.Body) error { return c.Apply(topology.Command{Body: body}).Err() },
+	})}
 	client, now := server.Client(t), time.Now()
 	for i, step := range []struct {
 		command []string

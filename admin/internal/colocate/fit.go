@@ -1,4 +1,4 @@
-package admin
+package colocate
 
 import (
 	"cmp"
@@ -41,41 +41,41 @@ func groupsOfRule(s *topology.State, r topology.Rule) []int {
 }
 
 // homesFor measures the keys of a step, and returns the slots that it can have within the limits, the best first.
-func (o *Ops) homesFor(ctx context.Context, s *topology.State, step affinity.Step, sample int64) (sizes map[int]keyspace.Load, homes []int, err error) {
+func (c *Controller) homesFor(ctx context.Context, s *topology.State, step affinity.Step, sample int64) (homes []int, err error) {
 	if n := s.Unassigned(); n > 0 {
-		return nil, nil, fmt.Errorf("%d slots are unassigned", n)
+		return nil, fmt.Errorf("%d slots are unassigned", n)
 	}
 	r, classify := step.Rule, classifier(s, step.Rule)
-	sizes, err = o.sample(ctx, groupsOfRule(s, r), func(group int) keyspace.Survey {
+	sizes, err := c.sample(ctx, groupsOfRule(s, r), func(group int) keyspace.Survey {
 		survey := keyspace.ForRule(masterOf(s, group), r, classify)
 		survey.MaxKeys = sample
 		return survey
 	})
 	if err != nil {
-		return nil, nil, fmt.Errorf("%w: %w", errUnmeasured, err)
+		return nil, fmt.Errorf("%w: %w", errUnmeasured, err)
 	}
 	if r.Kind == topology.RuleObject {
-		return sizes, []int{0}, o.checkLargestObject(s, sizes)
+		return []int{0}, c.checkLargestObject(s, sizes)
 	}
 	var total, unruled topology.SlotLoad
 	for _, size := range sizes {
 		total.Bytes, unruled.Keys, unruled.Bytes = total.Bytes+size.Bytes, unruled.Keys+size.Slots[classUnruled].Keys, unruled.Bytes+size.Slots[classUnruled].Bytes
 	}
 	if len(r.Prefixes) == 0 && (unruled.Keys > trivialKeys || unruled.Bytes > trivialBytes) {
-		return nil, nil, fmt.Errorf("it would pin the whole database, with %d keys and %s", unruled.Keys, bytesize.Format(unruled.Bytes))
+		return nil, fmt.Errorf("it would pin the whole database, with %d keys and %s", unruled.Keys, bytesize.Format(unruled.Bytes))
 	}
 	for _, slot := range candidateSlots(s, step, sizes) {
 		group := s.Slots[slot].Group
-		if refusal := o.checkSize(s, group, total.Bytes, total.Bytes-sizes[group].Bytes); refusal != nil {
+		if refusal := c.checkSize(s, group, total.Bytes, total.Bytes-sizes[group].Bytes); refusal != nil {
 			err = cmp.Or(err, refusal)
 		} else {
 			homes = append(homes, slot)
 		}
 	}
 	if len(homes) == 0 {
-		return nil, nil, err
+		return nil, err
 	}
-	return sizes, homes, nil
+	return homes, nil
 }
 
 // The classes of the keys of a rule that has a slot.
@@ -111,7 +111,7 @@ func candidateSlots(s *topology.State, step affinity.Step, sizes map[int]keyspac
 	if step.Rule.Kind == topology.RuleExact {
 		slices.SortStableFunc(slots, func(a, b int) int { return cmp.Compare(sizes[s.Slots[b].Group].Bytes, sizes[s.Slots[a].Group].Bytes) })
 	} else {
-		slots = append(slots, homeSlots(s, sizes)...)
+		slots = append(slots, HomeSlots(s, sizes)...)
 	}
 	seen := map[int]bool{}
 	return slices.DeleteFunc(slots, func(slot int) (repeated bool) {
@@ -123,7 +123,7 @@ func candidateSlots(s *topology.State, step affinity.Step, sizes map[int]keyspac
 
 // checkLargestObject applies checkSize to the slot that gets the most data under a rule for objects. That matters if many keys have the
 // same text in the place of the ID.
-func (o *Ops) checkLargestObject(s *topology.State, sizes map[int]keyspace.Load) error {
+func (c *Controller) checkLargestObject(s *topology.State, sizes map[int]keyspace.Load) error {
 	var slots [topology.SlotCount]topology.SlotLoad
 	var keys int64
 	for _, size := range sizes {
@@ -133,7 +133,7 @@ func (o *Ops) checkLargestObject(s *topology.State, sizes map[int]keyspace.Load)
 	}
 	for slot, load := range slots {
 		if group := s.Slots[slot].Group; load.Keys > max(trivialKeys, keys/20) {
-			if err := o.checkSize(s, group, load.Bytes, load.Bytes-sizes[group].Slots[slot].Bytes); err != nil {
+			if err := c.checkSize(s, group, load.Bytes, load.Bytes-sizes[group].Slots[slot].Bytes); err != nil {
 				return fmt.Errorf("one object has too many keys: %w", err)
 			}
 		}
@@ -143,8 +143,8 @@ func (o *Ops) checkLargestObject(s *topology.State, sizes map[int]keyspace.Load)
 
 // checkSize returns an error if colocate-max-share forbids a group to hold a rule's keys. size is the total size of the keys in bytes,
 // and arriving is the part that would move in from other groups.
-func (o *Ops) checkSize(s *topology.State, group int, size, arriving int64) error {
-	health, share := o.cfg.Health(), int64(s.Settings.Int("colocate-max-share"))
+func (c *Controller) checkSize(s *topology.State, group int, size, arriving int64) error {
+	health, share := c.cfg.Health(), int64(s.Settings.Int("colocate-max-share"))
 	own := health[s.Groups[group].Master]
 	capacity, trivial := cmp.Or(own.MaxMemory, own.HostMemory()), int64(trivialBytes) // some hosted servers report no limit
 	if capacity > 0 {
@@ -170,10 +170,10 @@ func (o *Ops) checkSize(s *topology.State, group int, size, arriving int64) erro
 }
 
 // obstacleTo returns the reason why a rule that is not needed yet would be refused, or "".
-func (o *Ops) obstacleTo(ctx context.Context, s *topology.State, wider affinity.Option) string {
-	err := cmp.Or(wider.Err, o.auto.refusalOf(s, wider.Rule))
+func (c *Controller) obstacleTo(ctx context.Context, s *topology.State, wider affinity.Option) string {
+	err := cmp.Or(wider.Err, c.refusalOf(s, wider.Rule))
 	if err == nil {
-		_, _, err = o.homesFor(ctx, s, wider.Step, forecastSample)
+		_, err = c.homesFor(ctx, s, wider.Step, forecastSample)
 	}
 	if err == nil || errors.Is(err, errUnmeasured) {
 		return ""

@@ -1,4 +1,4 @@
-package admin
+package colocate
 
 import (
 	"context"
@@ -37,30 +37,30 @@ type remedyCheck struct {
 	obstacle string
 }
 
-// ruleFits implements Observation.RuleFits.
-func (o *Ops) ruleFits(s affinity.Suggestion) (obstacle string, known bool) {
+// RuleFits implements warning.Observation.RuleFits.
+func (c *Controller) RuleFits(s affinity.Suggestion) (obstacle string, known bool) {
 	rule, isPin := s.Pin()
-	if !isPin || !o.cfg.Store.IsLeader() {
-		return "", o.cfg.Store.IsLeader()
+	if !isPin || !c.cfg.Store.IsLeader() {
+		return "", c.cfg.Store.IsLeader()
 	}
-	r := &o.remedies
+	r := &c.remedies
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	maps.DeleteFunc(r.byCommand, func(_ string, c remedyCheck) bool { return !c.due && time.Since(c.at) > remedyExpiry })
-	c := r.byCommand[s.Command()]
-	if c.rule, c.due = rule, time.Since(c.at) > remedyRefresh; c.due {
-		r.byCommand[s.Command()] = c
+	maps.DeleteFunc(r.byCommand, func(_ string, check remedyCheck) bool { return !check.due && time.Since(check.at) > remedyExpiry })
+	check := r.byCommand[s.Command()]
+	if check.rule, check.due = rule, time.Since(check.at) > remedyRefresh; check.due {
+		r.byCommand[s.Command()] = check
 		select {
 		case r.wake <- struct{}{}:
 		default:
 		}
 	}
-	return c.obstacle, !c.at.IsZero()
+	return check.obstacle, !check.at.IsZero()
 }
 
 // checkRemedies runs the checks that are due, until ctx is done.
-func (o *Ops) checkRemedies(ctx context.Context) {
-	for r := &o.remedies; ; {
+func (c *Controller) checkRemedies(ctx context.Context) {
+	for r := &c.remedies; ; {
 		select {
 		case <-r.wake:
 		case <-ctx.Done():
@@ -69,9 +69,9 @@ func (o *Ops) checkRemedies(ctx context.Context) {
 		r.mu.Lock()
 		checks := maps.Clone(r.byCommand)
 		r.mu.Unlock()
-		for command, c := range checks {
-			if c.due {
-				obstacle := o.obstacleToPin(ctx, c.rule)
+		for command, check := range checks {
+			if check.due {
+				obstacle := c.obstacleToPin(ctx, check.rule)
 				r.mu.Lock()
 				r.byCommand[command] = remedyCheck{at: time.Now(), obstacle: obstacle}
 				r.mu.Unlock()
@@ -81,21 +81,21 @@ func (o *Ops) checkRemedies(ctx context.Context) {
 }
 
 // obstacleToPin returns why an operator could not add a rule once the running jobs have finished, or "".
-func (o *Ops) obstacleToPin(ctx context.Context, rule topology.Rule) string {
-	s, _ := withoutSuperseded(o.cfg.Store.State(), rule)
+func (c *Controller) obstacleToPin(ctx context.Context, rule topology.Rule) string {
+	s, _ := WithoutSuperseded(c.cfg.Store.State(), rule)
 	idle := *s
 	idle.Jobs, idle.Rules = map[uint64]topology.Job{}, slices.DeleteFunc(slices.Clone(s.Rules), topology.Rule.Partial)
 	classify := classifier(&idle, rule)
-	sizes, _ := o.sample(ctx, groupsOfRule(s, rule), func(group int) keyspace.Survey { // the checks report a group that fails
+	sizes, _ := c.sample(ctx, groupsOfRule(s, rule), func(group int) keyspace.Survey { // the checks report a group that fails
 		survey := keyspace.ForRule(masterOf(s, group), rule, classify)
 		survey.MaxKeys = forecastSample
 		return survey
 	})
 	add := topology.RuleAdd{Rule: rule, Replace: true, Options: topology.JobOptions{Consent: true}} // Consent skips the scan for name conflicts
-	homes := homeSlots(&idle, sizes)
-	for _, c := range o.checkHomes(ctx, o.cfg.PreflightTimeout, &idle, add, sizes, homes).checks {
-		if c.Result == migrate.ResultFail {
-			return c.Text
+	_, checks := c.CheckHomes(ctx, c.cfg.PreflightTimeout, &idle, add, HomeSlots(&idle, sizes))
+	for _, check := range checks {
+		if check.Result == migrate.ResultFail {
+			return check.Text
 		}
 	}
 	return ""
