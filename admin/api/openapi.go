@@ -247,7 +247,7 @@ func (d *describer) fields(t reflect.Type, properties object, required *[]string
 		switch {
 		case f.Anonymous && name == "" && f.IsExported():
 			d.fields(f.Type, properties, required)
-		case name == "" || name == "-":
+		case name == "" || name == "-" || f.Tag.Get("doc") == "-": // doc:"-" marks a stored field that replies leave empty
 		default:
 			if number := numbers[name]; t.PkgPath() == replicated && number != nil {
 				f.Type = number

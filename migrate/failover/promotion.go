@@ -58,7 +58,7 @@ func (r *reconciler) promotion(ctx context.Context, _ action) error {
 		done, err = t.outcome(ctx)
 	}
 	if err == nil {
-		result = Result{Pause: time.Since(t.began), Note: done.Note, LostBytes: t.lost(done.Fork)}
+		result = Result{Pause: time.Since(t.began), Note: done.Remarks(), LostBytes: t.lost(done.Fork)}
 		done.PauseMS = result.Pause.Milliseconds()
 		r.remember(t.Epoch, result) // store the result before the commit wakes the waiters
 		_, err = r.c.propose(ctx, topology.Command{Who: t.Who, Body: done})
@@ -72,7 +72,7 @@ func (r *reconciler) promotion(ctx context.Context, _ action) error {
 			level = slog.LevelWarn // writes may have been lost
 		}
 		r.c.log.Log(ctx, level, "promoted a new master", "group", group, "epoch", t.Epoch, "kind", string(t.Kind), "from", t.From, "to", t.To,
-			"held", result.Pause.Round(time.Millisecond), "steps", t.durations.String(), "note", done.Note)
+			"held", result.Pause.Round(time.Millisecond), "steps", t.durations.String(), "note", result.Note)
 		r.remember(t.Epoch, result)
 		t.finish(ctx, done.Fork != nil)
 		return nil
@@ -356,10 +356,14 @@ func (t *promoting) outcome(ctx context.Context) (topology.PromotionDone, error)
 	}
 	done.Origin = t.origin(f)
 	done.Fork, done.Note = t.fork(ctx, f)
-	done.Note = strings.TrimPrefix(done.Note+t.raised+t.olderReplicas(f), "; ")
+	if done.Fork != nil && t.s.Format >= topology.EventFormat {
+		done.Estimate, done.Note = done.Note, ""
+	}
+	done.Note += t.raised + t.olderReplicas(f)
 	if t.Kind == topology.PromotionReplace || t.Force {
 		done.Note += t.functions(ctx)
 	}
+	done.Note = strings.TrimPrefix(done.Note, "; ")
 	return done, nil
 }
 

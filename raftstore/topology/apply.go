@@ -46,7 +46,7 @@ func Apply(s *State, index uint64, c Command) (*State, Outcome) {
 		next.settleFleet()
 		next.settlePasswords()
 		if what := c.Body.describe(next); what != "" {
-			next.History = appendBounded(next.History, Change{Epoch: index, At: c.At, Who: clip(c.Who), What: clip(what)}, MaxHistory)
+			next.record(Change{Epoch: index, At: c.At, Who: c.Who, What: what}, eventOf(c.Body))
 		}
 	}
 	// Record refusals too: a duplicate must not succeed after the original was refused.

@@ -46,7 +46,7 @@ func bodies() []Body {
 		SlotsDone{Job: 3, Epoch: 4}, SlotsCleaned{Job: 3, Epoch: 4},
 		SlotsCopy{Job: 3, Moves: moves}, SlotsCut{Job: 3, Epoch: 4}, SlotsResume{Job: 3, Epoch: 4}, SlotsSwitch{Job: 3, Epoch: 4, Target: &Position{ReplID: "h", Offset: 3}},
 		PromotionBegin{Group: 7, Kind: PromotionReplace, From: "127.0.0.1:7001", FromRunID: "aa", To: "127.0.0.1:7002", Force: true, Reason: "dead", Server: &server},
-		PromotionDone{Group: 7, Epoch: 4, Server: server, Fork: &Fork{Addr: "127.0.0.1:7001", RunID: "aa", ReplID: "bb", Offset: 1, Seen: 2, Epoch: 4, At: 3, AtMost: &Bound{}, Forced: true}, Origin: &Origin{ReplID: "r", Offset: 1, At: 3, Quiet: true}, PauseMS: 5, Note: "n"},
+		PromotionDone{Group: 7, Epoch: 4, Server: server, Fork: &Fork{Addr: "127.0.0.1:7001", RunID: "aa", ReplID: "bb", Offset: 1, Seen: 2, Epoch: 4, At: 3, AtMost: &Bound{}, Forced: true}, Origin: &Origin{ReplID: "r", Offset: 1, At: 3, Quiet: true}, PauseMS: 5, Estimate: "e", Note: "n"},
 		PromotionAbandon{Group: 7, Epoch: 4, Reason: "late"}, GroupNote{Group: 7, Text: "t", Conflicts: new(true)},
 		ForkMeasured{Group: 7, Epoch: 4, LostBytes: 70, Lost: &LostWrites{Writes: 1, Deletions: 2, Keys: []LostKey{{DB: -1, Key: []byte("\xff\x00")}}}, Note: "hung"},
 		ForkBounded{Group: 7, Epoch: 4, AtMost: Bound{Writes: 1, Nodes: 2, Silent: 3}},

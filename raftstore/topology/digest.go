@@ -1,66 +1,74 @@
 package topology
 
-import (
-	"fmt"
-	"regexp"
-	"strings"
-)
-
-// These match the stored entries about a promotion's loss: PromotionDone with the leader's first estimate, ForkBounded and ForkMeasured.
-var (
-	doneText = regexp.MustCompile(`^(group \d+: change of master (\d+) is done, .*? ms)(; (?:it has all writes up to the old master's last known offset|` +
-		`the old master's last offset is unknown|its offset is not comparable [^;]*|(at least \d+ bytes [^;]*)))?(.*)$`)
-	lossText    = regexp.MustCompile(`^group \d+: (?:what )?change of master (\d+)(: | lost )(.*)$`)
-	partialText = regexp.MustCompile(`^at most (\d+) writes that (\d+) nodes had answered .* what (\d+) more had answered`)
-	countText   = regexp.MustCompile(`^(\d+) bytes of writes(?:: ([^;]*?))?(?:, keys .*|; .*)?$`)
-)
+import "fmt"
 
 // mergeLosses returns the history with one statement of each promotion's lost writes. The entry for the end of a promotion has a first
 // estimate, and later entries refine it. mergeLosses moves the refined result into the first entry, and drops the later ones.
 func mergeLosses(history []Change) []Change {
 	merged := make([]Change, 0, len(history))
-	ends := map[string][]string{} // matches of doneText, by epoch
-	at := map[string]int{}
+	ends := map[uint64]int{} // indexes in merged, by promotion
 	for _, c := range history {
-		if m := doneText.FindStringSubmatch(c.What); m != nil {
-			ends[m[2]], at[m[2]] = m, len(merged)
+		e := c.event()
+		if e.Kind == kindPromotionDone {
+			c.Event, ends[e.Promotion] = new(e), len(merged)
 		}
-		m := lossText.FindStringSubmatch(c.What)
-		if m == nil || ends[m[1]] == nil {
+		at, ended := ends[e.Promotion]
+		if !ended || e.Kind != kindForkBounded && e.Kind != kindForkMeasured {
 			merged = append(merged, c)
 			continue
 		}
-		end, answer := ends[m[1]], lossAnswer(m[3])
-		if atLeast := end[4]; answer != "" && atLeast != "" && m[2] == ": " { // only a measurement is better than a lower bound
-			answer = atLeast + "; " + answer
+		end, loss := merged[at].Event, e.lossSummary()
+		if loss == "" {
+			continue
 		}
-		if answer != "" {
-			merged[at[m[1]]].What = end[1] + "; " + answer + end[5]
+		if e.Kind == kindForkBounded { // only a measurement is better than a lower bound
+			loss = joinClauses(end.AtLeast, loss)
 		}
+		done := PromotionDone{Group: end.Group, Epoch: end.Promotion, Server: Server{Addr: end.Server}, PauseMS: end.PauseMS, Estimate: loss, Note: end.Note}
+		merged[at].What = done.describe(nil)
 	}
 	return merged
 }
 
-// lossAnswer rewords a stored Bound or Loss. It returns "" if that says nothing about the loss.
-func lossAnswer(stored string) string {
-	if m := partialText.FindStringSubmatch(stored); m != nil {
-		known := "at most " + m[1] + " writes were"
-		if m[1] == "0" {
-			known = "no write was"
-		}
-		return fmt.Sprintf("%s lost of those that went through the %s reachable nodes; the loss through %s more is unknown", known, m[2], m[3])
-	}
-	switch m := countText.FindStringSubmatch(stored); {
-	case strings.HasSuffix(stored, NoLossFound):
+// lossSummary describes a bound or a measurement. It returns "" if that says nothing about the loss.
+func (e Event) lossSummary() string {
+	switch {
+	case e.Kind == kindForkBounded:
+		return e.AtMost.summary()
+	case e.Note == NoLossFound:
 		return NoLossFound
-	case m != nil && m[1] == "0":
+	case e.LostBytes < 0:
+		return ""
+	case e.LostBytes == 0:
 		return "no write was lost"
-	case m != nil && m[2] != "":
-		return "it lost " + m[2]
-	case m != nil:
-		return "it lost " + m[1] + " bytes of writes"
-	case strings.HasPrefix(stored, "at most"), strings.HasPrefix(stored, "no answered"):
-		return strings.TrimSuffix(stored, whyAtMost)
+	case e.Lost != nil:
+		return "it lost " + e.Lost.String()
 	}
-	return ""
+	return fmt.Sprintf("it lost %d bytes of writes", e.LostBytes)
+}
+
+func (b Bound) summary() string {
+	switch {
+	case b.Nodes == 0:
+		return ""
+	case b.provesNoLoss():
+		return b.String()
+	case b.Silent == 0:
+		return fmt.Sprintf("at most %d acknowledged writes were lost", b.Writes)
+	}
+	known := fmt.Sprintf("at most %d writes were", b.Writes)
+	if b.Writes == 0 {
+		known = "no write was"
+	}
+	return fmt.Sprintf("%s lost of those that went through the %d reachable nodes; the loss through %d more is unknown", known, b.Nodes, b.Silent)
+}
+
+func (b Bound) provesNoLoss() bool { return b.Nodes > 0 && b.Silent == 0 && b.Writes == 0 }
+
+// joinClauses joins two clauses, either of which may be empty.
+func joinClauses(first, second string) string {
+	if first == "" || second == "" {
+		return first + second
+	}
+	return first + "; " + second
 }

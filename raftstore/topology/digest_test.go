@@ -1,8 +1,13 @@
 package topology
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
-func TestDigestStatesALossOnce(t *testing.T) {
+func TestDigestStatesALossOnce(t *testing.T) { withAndWithoutEvents(t, testDigest) }
+
+func testDigest(t *testing.T, format Format) {
 	const allKnown = "it has all writes up to the old master's last known offset"
 	unknown := ForkMeasured{LostBytes: -1, Note: "a:1 restarted without its replication offset"}
 	counted := ForkMeasured{LostBytes: 90, Lost: &LostWrites{Writes: 2, Keys: []LostKey{{Key: []byte("k; x")}}}}
@@ -22,9 +27,16 @@ func TestDigestStatesALossOnce(t *testing.T) {
 		{allKnown, &Bound{Nodes: 3, Writes: 7}, &ForkMeasured{}, "no write was lost"},
 		{"at least 9 bytes of acknowledged writes were lost", &Bound{Nodes: 3, Writes: 7}, nil, "at least 9 bytes of acknowledged writes were lost; at most 7 acknowledged writes were lost"},
 	} {
-		s := NewState()
-		add := func(b Body) { s.History = append(s.History, Change{What: b.describe(s)}) }
-		add(PromotionDone{Group: 1, Epoch: 247, Server: Server{Addr: "b:1"}, PauseMS: 5, Note: tt.note})
+		s := &State{Format: format}
+		add := func(b Body) { s.record(Change{What: b.describe(s)}, eventOf(b)) }
+		done := PromotionDone{Group: 1, Epoch: 247, Server: Server{Addr: "b:1"}, PauseMS: 5, Note: tt.note}
+		if format >= EventFormat {
+			done.Estimate, done.Note, _ = strings.Cut(tt.note, "; ")
+		}
+		if !strings.HasPrefix(tt.note, allKnown) {
+			done.Fork = &Fork{Offset: 1, Seen: 10}
+		}
+		add(done)
 		add(ServerUpdate{Group: 1, Server: Server{Addr: "b:1", Version: "7.2.4", RunID: "r", Site: "west"}})
 		if tt.bound != nil {
 			add(ForkBounded{Group: 1, Epoch: 247, AtMost: *tt.bound})

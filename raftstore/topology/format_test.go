@@ -150,6 +150,7 @@ func TestOldStateStaysOld(t *testing.T) {
 	}
 	s := moving(t).clone()
 	s.Format, s.Stamps, s.Journal = oldestFormat, Stamps{}, Journal{} // the oldest format has neither
+	s.History = s.News()                                              // without events
 	s = mustApply(t, s, SettingSet{Name: "timeout", Value: "5s"})
 	for _, path := range pathsOf(mustEncode(t, s)) {
 		if !strings.Contains("\n"+string(text), "\n"+path+"\n") {

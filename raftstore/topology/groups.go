@@ -206,7 +206,7 @@ type ServerUpdate struct {
 	Server Server `json:"server"`
 }
 
-func (b ServerUpdate) typeName() string { return "server-update" }
+func (b ServerUpdate) typeName() string { return kindServerUpdate }
 
 func (b ServerUpdate) since() Format { return b.Server.since() }
 

@@ -2,7 +2,6 @@ package topology
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 )
@@ -38,11 +37,6 @@ var reworded = strings.NewReplacer(
 	"made, with which a node can join until", "created, valid for one join until",
 )
 
-var (
-	recordedText = regexp.MustCompile(`^(group \d+: server \S+ is )version \S*, run [^ ,]*(?:, zone (.+?))?(?:, site \S+)?$`) // see ServerUpdate
-	unknownText  = regexp.MustCompile(`^(group \d+: )what (change of master \d+) lost can't be told`)                         // see ForkMeasured
-)
-
 // News returns the history for display, oldest change first. It omits updates of server metadata other than the zone, because a
 // restart already has its own entry.
 func (s *State) News() []Change { return display(s.History) }
@@ -52,37 +46,38 @@ func (s *State) Digest() []Change { return display(mergeLosses(s.History)) }
 
 func display(history []Change) []Change {
 	changes := make([]Change, 0, len(history))
-	zones, nothing := map[string]string{}, (&Bound{Nodes: 1}).stored()
+	zones, lossless := map[string]string{}, map[uint64]bool{}
 	for _, c := range history {
-		if m := recordedText.FindStringSubmatch(c.What); m != nil {
-			server, zone := m[1], m[2]
-			if zone == zones[server] {
+		switch e := c.event(); e.Kind {
+		case kindServerUpdate:
+			server := fmt.Sprintf("group %d: server %s", e.Group, e.Server)
+			if e.Zone == zones[server] {
 				continue
 			}
-			zones[server] = zone
-			if c.What = server + "in zone " + zone; zone == "" {
-				c.What = server + "in no zone"
+			zones[server] = e.Zone
+			if c.What = server + " is in zone " + e.Zone; e.Zone == "" {
+				c.What = server + " is in no zone"
 			}
+		case kindForkBounded:
+			lossless[e.Promotion] = e.AtMost.provesNoLoss()
+		case kindForkMeasured:
+			if e.LostBytes < 0 && lossless[e.Promotion] {
+				c.What = joinClauses(fmt.Sprintf("group %d: the data loss of promotion %d is unknown, but no acknowledged write was lost", e.Group, e.Promotion), e.Note)
+			}
+		case kindJobCreate, kindRuleAdd, kindRuleDel:
+			c.What = strings.Replace(c.What, "job", fmt.Sprint("job ", c.Epoch), 1)
 		}
-		if m := unknownText.FindStringSubmatch(c.What); m != nil && slices.ContainsFunc(changes, func(before Change) bool { return before.What == m[1]+m[2]+": "+nothing }) {
-			c.What = m[0] + ", but " + nothing + strings.TrimPrefix(c.What, m[0])
-		}
-		if what, ok := strings.CutPrefix(c.What, "job to "); ok {
-			c.What = fmt.Sprintf("job %d to %s", c.Epoch, what)
-		}
+		c.What, c.Event = reworded.Replace(c.What), nil
 		changes = append(changes, c)
-	}
-	for i := range changes {
-		changes[i].What = reworded.Replace(changes[i].What)
 	}
 	return changes
 }
 
 // makeRoomInHistory drops the oldest entry for which isKind is true, if the number of such entries has reached limit.
-func (s *State) makeRoomInHistory(limit int, isKind func(what string) bool) {
+func (s *State) makeRoomInHistory(limit int, isKind func(Event) bool) {
 	var entries []int
 	for i, change := range s.History {
-		if isKind(change.What) {
+		if isKind(change.event()) {
 			entries = append(entries, i)
 		}
 	}
@@ -97,7 +92,7 @@ type SiteNote struct {
 	Unreachable bool   `json:"unreachable,omitempty"`
 }
 
-func (SiteNote) typeName() string                       { return "site-note" }
+func (SiteNote) typeName() string                       { return kindSiteNote }
 func (SiteNote) since() Format                          { return JournalFormat }
 func (b SiteNote) apply(*State, Command, uint64) *Error { return checkLabel(b.Site) }
 
@@ -110,10 +105,9 @@ func (b SiteNote) describe(*State) string {
 
 // NotedUnreachable reports whether the last SiteNote about a site that the history still has says that it is unreachable.
 func (s *State) NotedUnreachable(site string) bool {
-	lost, back := SiteNote{site, true}.describe(s), SiteNote{site, false}.describe(s)
 	for _, c := range slices.Backward(s.History) {
-		if c.What == lost || c.What == back {
-			return c.What == lost
+		if e := c.event(); e.Kind == kindSiteNote && e.Site.Site == site {
+			return e.Site.Unreachable
 		}
 	}
 	return false

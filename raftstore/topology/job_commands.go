@@ -23,7 +23,7 @@ func (b JobCreate) since() Format {
 	return oldestFormat
 }
 
-func (b JobCreate) typeName() string { return "job-create" }
+func (b JobCreate) typeName() string { return kindJobCreate }
 
 func (b JobCreate) describe(*State) string {
 	return fmt.Sprintf("job to %s %d slots: %s", b.Kind, countSlots(b.Moves), describeMoves(b.Moves))

@@ -264,7 +264,7 @@ type FlushNote struct {
 	Repeats int `json:"repeats,omitempty"`
 }
 
-func (FlushNote) typeName() string { return "flush-note" }
+func (FlushNote) typeName() string { return kindFlushNote }
 func (FlushNote) since() Format    { return JournalFormat }
 
 func (b FlushNote) describe(s *State) string {
@@ -285,7 +285,7 @@ func (b FlushNote) apply(s *State, c Command, _ uint64) *Error {
 	s.holdJournal(b.At, c.At)
 	var all, own []int
 	for i, change := range s.History {
-		if !strings.HasPrefix(change.What, "FLUSH") {
+		if change.event().Kind != kindFlushNote {
 			continue
 		}
 		if all = append(all, i); WithoutPort(change.Who) == WithoutPort(c.Who) && c.At-change.At < time.Hour.Milliseconds() {

@@ -174,7 +174,7 @@ type ForkBounded struct {
 	AtMost Bound  `json:"at_most"`
 }
 
-func (b ForkBounded) typeName() string { return "fork-bounded" }
+func (b ForkBounded) typeName() string { return kindForkBounded }
 
 func (b ForkBounded) describe(*State) string {
 	return fmt.Sprintf("group %d: change of master %d: %s", b.Group, b.Epoch, b.AtMost.stored())
@@ -212,7 +212,7 @@ type ForkMeasured struct {
 	Note string `json:"note,omitempty"`
 }
 
-func (b ForkMeasured) typeName() string { return "fork-measured" }
+func (b ForkMeasured) typeName() string { return kindForkMeasured }
 
 func (b ForkMeasured) describe(*State) string {
 	l := Loss{Bytes: b.LostBytes, Writes: b.Lost, Note: b.Note}

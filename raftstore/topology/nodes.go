@@ -267,6 +267,6 @@ func Recover(s *State, r Recovery) (*State, error) {
 		next.settleFleet()
 		what = promotion.describe(next) + ": " + what
 	}
-	next.History = appendBounded(next.History, Change{Epoch: r.Epoch, At: r.At, Who: clip(r.Who), What: clip(what)}, MaxHistory)
+	next.record(Change{Epoch: r.Epoch, At: r.At, Who: r.Who, What: what}, Event{Kind: kindRecovery})
 	return next, next.CheckInvariants()
 }

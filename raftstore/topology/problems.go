@@ -1,9 +1,6 @@
 package topology
 
-import (
-	"slices"
-	"strings"
-)
+import "slices"
 
 const (
 	// ProblemsFormat is the first format with ProblemNote.
@@ -12,7 +9,6 @@ const (
 	MaxOpenProblems = 20
 	// maxProblemEntries is the maximum number of history entries about problems, so that they never displace all changes.
 	maxProblemEntries = 150
-	problemEntry      = "problem "
 )
 
 // OpenProblem is a problem whose beginning has been recorded, but not its end. It lets the next leader continue the record.
@@ -30,9 +26,9 @@ type ProblemNote struct {
 	Text    string      `json:"text"`
 }
 
-func (ProblemNote) typeName() string         { return "problem-note" }
+func (ProblemNote) typeName() string         { return kindProblemNote }
 func (ProblemNote) since() Format            { return ProblemsFormat }
-func (b ProblemNote) describe(*State) string { return problemEntry + b.Text }
+func (b ProblemNote) describe(*State) string { return "problem " + b.Text }
 
 func (b ProblemNote) apply(s *State, _ Command, _ uint64) *Error {
 	switch at := slices.IndexFunc(s.Problems, func(p OpenProblem) bool { return p.Name == b.Problem.Name }); {
@@ -44,6 +40,6 @@ func (b ProblemNote) apply(s *State, _ Command, _ uint64) *Error {
 	default:
 		s.Problems = appendBounded(s.Problems, b.Problem, MaxOpenProblems)
 	}
-	s.makeRoomInHistory(maxProblemEntries, func(what string) bool { return strings.HasPrefix(what, problemEntry) })
+	s.makeRoomInHistory(maxProblemEntries, func(e Event) bool { return e.Kind == kindProblemNote })
 	return nil
 }

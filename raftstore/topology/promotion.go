@@ -300,13 +300,18 @@ type PromotionDone struct {
 	Origin *Origin `json:"origin,omitempty"`
 	// PauseMS is the time for which requests were paused, as measured by the leader.
 	PauseMS int64 `json:"pause_ms"`
+	// Estimate is the first estimate of the writes lost at Fork. Before EventFormat, it is the start of Note instead.
+	Estimate string `json:"estimate,omitempty"`
 	// Note is an optional remark for operators, such as a warning about lost data.
 	Note string `json:"note,omitempty"`
 }
 
-func (b PromotionDone) typeName() string { return "turn-done" }
+func (b PromotionDone) typeName() string { return kindPromotionDone }
 
 func (b PromotionDone) since() Format {
+	if b.Estimate != "" {
+		return EventFormat
+	}
 	if b.Fork != nil && b.Fork.Forced {
 		return IdentityFormat
 	}
@@ -315,11 +320,11 @@ func (b PromotionDone) since() Format {
 
 func (b PromotionDone) describe(*State) string {
 	text := fmt.Sprintf("group %d: change of master %d is done, %s is the master; slots were on hold for %d ms", b.Group, b.Epoch, b.Server.Addr, b.PauseMS)
-	if b.Note != "" {
-		text += "; " + b.Note
-	}
-	return text
+	return joinClauses(text, b.Remarks())
 }
+
+// Remarks returns Estimate and Note as one message.
+func (b PromotionDone) Remarks() string { return joinClauses(b.Estimate, b.Note) }
 
 func (b PromotionDone) apply(s *State, c Command, index uint64) *Error {
 	group, err := s.promotion(b.Group, b.Epoch, c)

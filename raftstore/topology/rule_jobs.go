@@ -18,7 +18,7 @@ type RuleAdd struct {
 	Replace bool `json:"replace,omitempty"`
 }
 
-func (b RuleAdd) typeName() string { return "rule-add" }
+func (b RuleAdd) typeName() string { return kindRuleAdd }
 
 func (b RuleAdd) since() Format {
 	if b.Replace {
@@ -48,7 +48,7 @@ func (b RuleAdd) apply(s *State, c Command, index uint64) *Error {
 		s.accept(r)
 	}
 	if r.Kind == RuleExact {
-		s.makeRoomForExactEntry()
+		s.makeRoomInHistory(maxExactEntries, func(e Event) bool { return e.Exact })
 	}
 	s.Rules = withRule(s.Rules, r)
 	for _, m := range s.ruleRanges(r) {
@@ -86,7 +86,7 @@ type RuleDel struct {
 	Unused bool `json:"unused,omitempty"`
 }
 
-func (b RuleDel) typeName() string { return "rule-del" }
+func (b RuleDel) typeName() string { return kindRuleDel }
 
 func (b RuleDel) since() Format {
 	if b.Unused {

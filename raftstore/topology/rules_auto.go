@@ -76,13 +76,6 @@ func (r Rule) ServesTransactions() bool {
 // maxExactEntries is the maximum number of entries for rules of the kind RuleExact in the history. They can be frequent.
 const maxExactEntries = 25
 
-// makeRoomForExactEntry drops the oldest history entry about a RuleExact if there are already maxExactEntries of them.
-func (s *State) makeRoomForExactEntry() {
-	s.makeRoomInHistory(maxExactEntries, func(what string) bool {
-		return strings.HasPrefix(what, "job to add automatic") && strings.Contains(what, ": keys [")
-	})
-}
-
 // decline records that an operator has deleted a rule, or cancelled its job.
 func (s *State) decline(r Rule) {
 	s.Declined = appendBounded(s.Declined, FormerRule{Name: r.Name, DB: r.DB, Prefixes: r.Prefixes, Kind: r.Kind, Separator: r.Separator}, maxDeclined)

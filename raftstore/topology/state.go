@@ -200,6 +200,8 @@ type Change struct {
 	At   int64  `json:"at"`
 	Who  string `json:"who"`
 	What string `json:"what"`
+	// Event is nil in entries from before EventFormat, and in those for display.
+	Event *Event `json:"event,omitempty" resp:"-" doc:"-"`
 }
 
 // Phase is the routing state of a slot. A slot stays PhaseServing while its keys are copied; see BatchPhase.
