@@ -270,6 +270,8 @@ func (s *session) forwardKeyed(cmd *command.Command, args [][]byte, slot int, sr
 	var q *request
 	if cmd.Flags.Has(command.FlagCursor) {
 		q = s.scanKey(cmd, args, slot, srv)
+	} else if cmd.Flags.Has(command.FlagCheck) {
+		q = s.forwardSort(cmd, args, slot, srv, frame)
 	} else {
 		q = s.forward(cmd, srv, slot, frame)
 	}
