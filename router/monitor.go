@@ -16,9 +16,9 @@ const monitorInterval = 20 * time.Millisecond
 
 // monitoring streams the requests of all nodes to one MONITOR client.
 type monitoring struct {
-	s   *session
-	cmd *command.Command
-	id  string
+	s      *session
+	cmd    *command.Command
+	reader *monitor.Reader
 }
 
 // startMonitor handles MONITOR. It replies once the nodes are subscribed, so later requests are not missed.
@@ -27,7 +27,7 @@ func startMonitor(s *session, cmd *command.Command) {
 		return // Redis does not reply either
 	}
 	r := s.l.r
-	m := &monitoring{s: s, cmd: cmd, id: fmt.Sprint(r.token, ":", r.nextID.Add(1))}
+	m := &monitoring{s: s, cmd: cmd, reader: monitor.NewReader(fmt.Sprint(r.token, ":", r.nextID.Add(1)))}
 	s.monitor = m
 	s.inBackground(cmd, func(ctx context.Context) []byte {
 		m.poll(ctx, queryMonitor)
@@ -40,7 +40,7 @@ func (m *monitoring) run(ctx context.Context) {
 	defer m.poll(ctx, queryEndMonitor)
 	l, wanted := m.s.l, make(chan bool, 1)
 	for l.r.sleep(ctx, monitorInterval) {
-		lines, complete := monitor.Merge(m.poll(ctx, queryMonitor))
+		lines, complete := m.reader.Merge(m.poll(ctx, queryMonitor))
 		l.post(func() { wanted <- m.deliver(lines, complete) })
 		select {
 		case more := <-wanted:
@@ -55,8 +55,8 @@ func (m *monitoring) run(ctx context.Context) {
 // poll sends a query to all nodes, including this one, and returns the replies that arrive in time.
 func (m *monitoring) poll(ctx context.Context, query string) (replies [][]byte) {
 	r := m.s.l.r
-	replies = slices.Collect(r.queryForClient(ctx, r.cfg.PollNodes, query, m.id))
-	return append(replies, r.Answer([][]byte{[]byte(query), []byte(m.id)}))
+	replies = slices.Collect(r.queryForClient(ctx, r.cfg.PollNodes, query, m.reader.ID))
+	return append(replies, r.Answer([][]byte{[]byte(query), []byte(m.reader.ID)}))
 }
 
 // deliver runs on the loop, and reports whether the client is still monitoring.
@@ -64,7 +64,7 @@ func (m *monitoring) deliver(lines []byte, complete bool) bool {
 	switch s := m.s; {
 	case s.monitor != m:
 	case !complete:
-		s.l.warn("client closed: MONITOR cannot keep up with the requests", "client", s.addr)
+		s.l.warn("client closed: MONITOR cannot keep up with the requests, or a node has stalled", "client", s.addr)
 		s.abort()
 	case s.login.account != nil && !s.login.account.MayRun(m.cmd):
 		s.abort()

@@ -4,9 +4,11 @@ package monitor
 
 import (
 	"bytes"
+	"crypto/rand"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -26,17 +28,26 @@ const (
 // Overflow is returned by Poll, in place of lines, once some were dropped.
 const Overflow = "-"
 
+// If a subscription's ID ends in withOffsets, each result of Poll starts with a header: the feed's name, and the number of bytes that
+// earlier polls have taken. Version 1.0 neither requests nor sends it.
+const (
+	withOffsets = "+offsets"
+	header      = "@%s %d\n"
+)
+
 // Feed queues a node's requests for its subscribers. It is safe for concurrent use.
 type Feed struct {
 	active atomic.Bool
 
 	mu          sync.Mutex
+	name        string
 	subscribers map[string]*subscriber
 	queued      int
 }
 
 type subscriber struct {
 	lines    []byte
+	taken    int
 	polled   time.Time
 	overflow bool
 }
@@ -49,7 +60,7 @@ func (f *Feed) Poll(id string) []byte {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.subscribers == nil {
-		f.subscribers = map[string]*subscriber{}
+		f.name, f.subscribers = rand.Text(), map[string]*subscriber{}
 	}
 	if f.subscribers[id] == nil {
 		f.subscribers[id] = &subscriber{}
@@ -59,7 +70,12 @@ func (f *Feed) Poll(id string) []byte {
 	if s.polled = time.Now(); s.overflow {
 		return []byte(Overflow)
 	}
-	return f.takeLocked(s)
+	if !strings.HasSuffix(id, withOffsets) {
+		return f.takeLocked(s)
+	}
+	reply := fmt.Appendf(nil, header, f.name, s.taken)
+	s.taken += len(s.lines)
+	return append(reply, f.takeLocked(s)...)
 }
 
 func (f *Feed) takeLocked(s *subscriber) (lines []byte) {
@@ -132,12 +148,34 @@ func appendQuoted(line, arg []byte) []byte {
 	return append(line, '"')
 }
 
-// Merge orders the results of several nodes' Poll by time. It returns false if one has overflowed.
-func Merge(polls [][]byte) (merged []byte, ok bool) {
+// Reader combines the feeds of all nodes for one client.
+type Reader struct {
+	// ID names the subscription.
+	ID string
+	// received counts bytes by feed.
+	received map[string]int
+}
+
+// NewReader returns a Reader. name must be unique in the cluster.
+func NewReader(name string) *Reader {
+	return &Reader{ID: name + withOffsets, received: map[string]int{}}
+}
+
+// Merge orders the results of several nodes' Poll by time. It returns false if one has overflowed, or the lines of an earlier poll were lost.
+func (r *Reader) Merge(polls [][]byte) (merged []byte, ok bool) {
 	var lines [][]byte
 	for _, poll := range polls {
 		if string(poll) == Overflow {
 			return nil, false
+		}
+		var feed string
+		var offset int
+		if _, err := fmt.Fscanf(bytes.NewReader(poll), header, &feed, &offset); err == nil {
+			if offset != r.received[feed] {
+				return nil, false
+			}
+			_, poll, _ = bytes.Cut(poll, []byte("\n"))
+			r.received[feed] += len(poll)
 		}
 		lines = slices.AppendSeq(lines, bytes.Lines(poll))
 	}
