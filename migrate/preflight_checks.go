@@ -55,7 +55,7 @@ func (c *Controller) checkPair(ctx context.Context, s *topology.State, p pairMov
 	}
 	defer to.Close()
 	for _, check := range []func(context.Context, *pipeline.Conn, *pipeline.Conn) error{
-		i.format, i.modules, i.databases, i.clocks, i.persistence, i.clients, i.searchIndexes, i.backlog,
+		i.format, i.modules, i.databases, i.clocks, i.persistence, i.clients, i.searchIndexes, i.sourceMemory,
 	} {
 		if err := check(ctx, from, to); err != nil {
 			return i.report, false, err
@@ -172,6 +172,9 @@ func (i *inspection) modules(ctx context.Context, from, to *pipeline.Conn) error
 		i.add("modules", ResultWarn, "a server does not report its modules")
 		return nil
 	}
+	if has["vectorset"] {
+		i.vectorUpdates(ctx, from)
+	}
 	var missing []string
 	for name := range has {
 		if !target[name] {
@@ -184,6 +187,14 @@ func (i *inspection) modules(ctx context.Context, from, to *pipeline.Conn) error
 	}
 	i.add("modules", ResultOK, "%d on the source, none missing on the target", len(has))
 	return nil
+}
+
+// vectorUpdates warns if clients use VADD, because Redis leaves one that only updates an element out of the replication stream.
+func (i *inspection) vectorUpdates(ctx context.Context, from *pipeline.Conn) {
+	stats, _ := from.Info(ctx, "commandstats") // the next check reports a broken connection
+	if stats["cmdstat_VADD"] != "" || stats["cmdstat_vadd"] != "" {
+		i.add("vectors", ResultWarn, "clients use VADD on %s: Redis may not replicate the update of an existing element, so one made during the migration can be lost; send VREM before such a VADD", from.Addr())
+	}
 }
 
 func (i *inspection) databases(_ context.Context, _, to *pipeline.Conn) error {
@@ -227,7 +238,7 @@ func (i *inspection) clocks(ctx context.Context, from, to *pipeline.Conn) error 
 	return nil
 }
 
-func (i *inspection) persistence(ctx context.Context, _, to *pipeline.Conn) error {
+func (i *inspection) persistence(ctx context.Context, from, to *pipeline.Conn) error {
 	save, err := to.Setting(ctx, "save")
 	if err != nil {
 		return err
@@ -247,6 +258,12 @@ func (i *inspection) persistence(ctx context.Context, _, to *pipeline.Conn) erro
 	case appendOnly:
 		i.add("persistence", ResultOK, "replicas: %d, appendonly", replicas)
 	default:
+		if source, err := from.Setting(ctx, "appendonly"); err != nil {
+			return err
+		} else if source == "yes" {
+			i.add("persistence", ResultWarn, "%s has no AOF, unlike the source: if all servers of its group crash, they lose the keys migrated since their last snapshot; run CONFIG SET appendonly yes on them", to.Addr())
+			return nil
+		}
 		i.add("persistence", ResultOK, "replicas: %d, save %q", replicas, save)
 	}
 	return nil

@@ -23,6 +23,8 @@ const (
 	maxSurvey = 2_000_000
 	// headroom covers hash tables, buffers and differences between server versions.
 	headroom = 1.2
+	// minSourceRoom is the free memory that a source needs for the buffers of a migration's connections.
+	minSourceRoom = 1 << 20
 )
 
 // serverMemory is the memory state of a master.
@@ -44,14 +46,19 @@ func (m serverMemory) free() int64 {
 	return 1 << 62
 }
 
-// backlog warns if the replication backlog that the migration creates could exhaust the source's memory.
-func (i *inspection) backlog(ctx context.Context, from, _ *pipeline.Conn) error {
+// sourceMemory warns if the replication backlog that the migration creates could exhaust the source's memory, or if reading the
+// keys could make the source evict some.
+func (i *inspection) sourceMemory(ctx context.Context, from, _ *pipeline.Conn) error {
 	fields, err := from.Info(ctx)
 	source := serverMemory{from.Addr(), fields}
 	growth, free := source.info.Int("repl_backlog_size")-source.info.Int("repl_backlog_histlen"), source.free()
 	if err == nil && len(i.state.Groups[i.pair.from].Servers) == 1 && free > 0 && growth > free && !mayEvict(i.state, source.info["maxmemory_policy"]) {
 		i.add("backlog", ResultWarn, "%s has %s left below its maxmemory, and writes can add %s to the replication backlog that the migration starts; lower its repl-backlog-size, or raise maxmemory",
 			source.addr, bytesize.Format(free), bytesize.Format(growth))
+	}
+	if policy := source.info["maxmemory_policy"]; err == nil && free < minSourceRoom && policy != "noeviction" && !mayEvict(i.state, policy) {
+		i.add("eviction", ResultWarn, "%s has less than %s left below its maxmemory, so copying its keys can make it evict some (%s); raise maxmemory",
+			source.addr, bytesize.Format(minSourceRoom), policy)
 	}
 	return err
 }

@@ -2,6 +2,8 @@ package migrate
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -48,8 +50,11 @@ func TestSlowTargetScanOnlyWarns(t *testing.T) {
 
 // dialFake connects to a fake server that sends the same reply to every command.
 func dialFake(t *testing.T, reply string) *pipeline.Conn {
-	s := resptest.StartFake(t, "", func(string) string { return reply })
-	c, err := pipeline.Dial(t.Context(), resp.ClientOptions{Addr: s.Addr, Timeout: resptest.Patience})
+	return dialPipeline(t, resptest.StartFake(t, "", func(string) string { return reply }).Addr)
+}
+
+func dialPipeline(t *testing.T, addr string) *pipeline.Conn {
+	c, err := pipeline.Dial(t.Context(), resp.ClientOptions{Addr: addr, Timeout: resptest.Patience})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -106,5 +111,36 @@ func TestServersAreQueriedConcurrently(t *testing.T) {
 	i := &inspection{state: s, pair: pairMoves{from: 1, to: 2}}
 	if !ctl.inspect(t.Context(), i) || !strings.Contains(i.report[0].Text, "2 replicas are in sync") {
 		t.Errorf("got %+v", i.report)
+	}
+}
+
+func TestPossibleLossWarns(t *testing.T) {
+	t.Parallel()
+	resptest.EveryServer(t)
+	source, target := resptest.StartRedis(t), resptest.StartRedis(t)
+	from, to, s := dialPipeline(t, source.Addr), dialPipeline(t, target.Addr), topology.NewState()
+	s.Groups[2] = topology.Group{Servers: make([]topology.Server, 2)}
+	want := func(names ...string) {
+		t.Helper()
+		i := &inspection{state: s}
+		i.pair.to = 2
+		err := errors.Join(i.modules(t.Context(), from, to), i.persistence(t.Context(), from, to), i.sourceMemory(t.Context(), from, to))
+		warnings := slices.DeleteFunc(i.report, func(c Check) bool { return c.Result == ResultOK })
+		if err != nil || !slices.EqualFunc(warnings, names, func(c Check, name string) bool { return c.Name == name }) {
+			t.Fatalf("got %+v, %v, want %q", warnings, err, names)
+		}
+	}
+	want()
+	source.Do(t, "CONFIG", "SET", "appendonly", "yes")
+	want("persistence")
+	target.Do(t, "CONFIG", "SET", "appendonly", "yes")
+	source.Do(t, "CONFIG", "SET", "maxmemory", "1mb")
+	want()
+	source.Do(t, "CONFIG", "SET", "maxmemory-policy", "volatile-lru")
+	want("eviction")
+	source.Do(t, "CONFIG", "SET", "maxmemory", "100mb")
+	want()
+	if _, err := from.One(t.Context(), "VADD", "v", "VALUES", "2", "1", "2", "a"); err == nil {
+		want("vectors")
 	}
 }

@@ -41,10 +41,39 @@ func (c *Copier) preflight(ctx context.Context) error {
 			c.warnf("%s still rejects writes after an earlier switchover; to undo: %s", addr, fence.UndoCommand())
 		}
 	}
+	c.checkClocks(ctx, append(c.from.masters(), c.monitor.reachable()...))
 	if err := c.monitor.checkMemory(dataset); err != nil {
 		return err
 	}
 	return c.checkFunctions(ctx)
+}
+
+// checkClocks warns if two servers' clocks differ by a second, because some expiry times are copied as timestamps. A slow reply causes no
+// warning, and a server that denies TIME is skipped.
+func (c *Copier) checkClocks(ctx context.Context, servers []redis.Target) {
+	var ahead, behind string
+	var atLeast, atMost time.Duration // their clocks minus the local one
+	for _, t := range servers {
+		conn, err := redis.Dial(ctx, t)
+		if err != nil {
+			continue
+		}
+		sent := time.Now()
+		reply, err := conn.Do(ctx, "TIME")
+		if conn.Close(); err != nil {
+			continue
+		}
+		clock := time.UnixMilli(redis.UnixMilli(reply))
+		if offset := time.Until(clock); ahead == "" || offset > atLeast {
+			ahead, atLeast = t.Addr, offset
+		}
+		if offset := clock.Sub(sent); behind == "" || offset < atMost {
+			behind, atMost = t.Addr, offset
+		}
+	}
+	if skew := atLeast - atMost; skew >= time.Second {
+		c.warnf("the clock of %s is %v ahead of that of %s, so large keys and hash fields can expire at the wrong time; synchronize the clocks", ahead, skew.Round(time.Second), behind)
+	}
 }
 
 // negotiate chooses how values are copied.

@@ -164,3 +164,22 @@ func TestFunctions(t *testing.T) {
 		t.Errorf("the target has %v, %v", got, err)
 	}
 }
+
+func TestDifferentClocksWarn(t *testing.T) {
+	t.Parallel()
+	right := redis.Target{Addr: resptest.StartRedis(t).Addr}
+	late := redis.Target{Addr: resptest.StartFake(t, "", func(cmd string) string {
+		if cmd == "TIME" {
+			return "*2\r\n" + resptest.Bulk("1700000000") + resptest.Bulk("0")
+		}
+		return "+OK\r\n"
+	}).Addr}
+	var got string
+	c := &Copier{cfg: Config{Report: func(text string) { got += text }}, warned: map[string]bool{}}
+	if c.checkClocks(t.Context(), []redis.Target{right, right}); got != "" {
+		t.Errorf("got %q for equal clocks", got)
+	}
+	if c.checkClocks(t.Context(), []redis.Target{late, right}); !strings.Contains(got, "ahead of that of "+late.Addr) {
+		t.Errorf("got %q, want a warning", got)
+	}
+}
