@@ -21,6 +21,9 @@ import (
 // The resynchronization waits for the operator, because it would repeat for as long as the cause remains.
 
 // diverged records the replicas that have rejected commands, whatever the state of their master.
+//
+// Probes notice unexpected_error_replies (Redis 6 or newer) within about two seconds, so promotions, backups and migrations query that
+// counter themselves. The status survives detaching and attaching. A forced promotion overrides it, and loses the missing data.
 func (d *decision) diverged() {
 	for _, server := range d.g.Servers {
 		h := d.o.seen[server.Addr]

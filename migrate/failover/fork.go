@@ -12,6 +12,9 @@ import (
 )
 
 // Account is the number of writes that a former master acknowledged to one node.
+//
+// Each probe records how many of them are certainly below the master's offset, which bounds the loss if the master restarts. Unlike
+// countLost, the bound omits the writes of external clients.
 type Account struct {
 	Addr string `json:"addr"`
 	// Acknowledged is the total number of acknowledged writes.

@@ -80,6 +80,8 @@ func newGuard(p process) guard {
 }
 
 // newPassword returns 128 random bits in hexadecimal.
+//
+// A password derived from the state could be saved in a master's file, and let replicas synchronize with a restarted process.
 func newPassword() string {
 	var bits [16]byte
 	rand.Read(bits[:]) // never fails, see crypto/rand
@@ -194,6 +196,9 @@ func (r *reconciler) keepGuard(ctx context.Context, a action) error {
 // closeGuard removes the guard password from the master while no replica needs it, so that none can reconnect without the leader's
 // check. It does so only if a reconnection could wipe a replica: the master has no persistence and could restart from a rewritten
 // config file, or the replica may be unable to load the master's data. Established links stay up.
+//
+// The leader's check delays a reconnection by up to guardLinkTimeout, which is why other masters keep the password. The price is that
+// one of them restarts with a valid password if it crashes within about two seconds of an external CONFIG REWRITE or ACL SAVE.
 func (r *reconciler) closeGuard(ctx context.Context, s *topology.State, g topology.Group, gd guard) error {
 	seen := r.c.cfg.Watcher.Snapshot()
 	master := seen[g.Master]

@@ -201,6 +201,9 @@ func (r *reconciler) writeOnce(ctx context.Context, m *heartbeatWriter, s *topol
 
 // newHeartbeat builds a heartbeat from the servers' INFO, by address. It leaves out an AOF whose rewrite has just
 // begun, since a short rewrite ends before the next heartbeat.
+//
+// A heartbeat alone cannot order two AOFs that end within the same second, as is usual after a power loss. So it records each AOF's
+// size. For a managed server, the node also counts the writes after the heartbeat before Redis starts (position.Tail).
 func newHeartbeat(s *topology.State, g topology.Group, infos map[string]resp.Info) (h position.Heartbeat, rewriting bool) {
 	master := infos[g.Master]
 	h = position.Heartbeat{Origin: s.ClusterID + "/" + strconv.Itoa(g.ID), Epoch: g.Epoch, ReplID: master["master_replid"], Offset: master.Int("master_repl_offset"), AOFs: map[string]position.AOF{}}

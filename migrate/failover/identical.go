@@ -45,6 +45,9 @@ type comparison struct {
 
 // findIdentical marks the copies whose age relative to the master is unknown but whose contents equal the master's. It reports
 // whether there are any.
+//
+// This is the last resort, because it cannot show which of two different copies is newer. An operator must then choose, except that a
+// managed master stays: it is the newest copy unless its machine lost power, and the replica's data is kept.
 func (r *reconciler) findIdentical(ctx context.Context, e evidence) (found bool) {
 	master := e.master()
 	for i, c := range e.copies {

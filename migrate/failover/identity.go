@@ -22,6 +22,9 @@ import (
 
 // foreignData identifies the origin of a new process's data, or returns nil if the data belongs to the group. The owners callback
 // counts sampled keys per owning group, and is called only if the label is inconclusive.
+//
+// An empty server has no origin, and is treated as having lost its data. A group that is deleted and added again is another group. Not
+// even CODIS.GROUP REPLACE accepts the keys of another group of this cluster.
 func foreignData(s *topology.State, g topology.Group, c dataCopy, owners func() map[int]int) *safety.Foreign {
 	own := s.Label(g.ID)
 	m, managed := managedAt(s, c.addr)
@@ -56,6 +59,8 @@ const conclusive = 1e-6
 
 // unlabelled identifies data without a label by the slots of its keys. After FLUSHALL or an eviction, the label is missing until
 // the next heartbeat.
+//
+// That takes up to a second. Only a FLUSHALL that a node forwards outside a script restores the label immediately.
 func unlabelled(s *topology.State, group int, sample map[int]int, pending bool) *safety.Foreign {
 	for owner, keys := range sample {
 		slots := 0

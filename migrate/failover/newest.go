@@ -187,6 +187,9 @@ func (e evidence) absent(best dataCopy) *dataCopy {
 }
 
 // rollback returns the evidence that a copy lacks writes that the group once had; empty if there is none.
+//
+// The copy may be damaged, predate the last promotion or migration, or lack writes that the leader has seen, or another copy was
+// overwritten before it could be compared. Without replicas and an AOF, the loss of more than half of the keys also counts.
 func (e evidence) rollback(c dataCopy) string {
 	had, evicted := e.hadKeys(), c.at.Promoted == 0 && c.at.Keys > 0 && e.seen[c.addr].Evicts()
 	switch h := c.at.Heartbeat; {

@@ -212,6 +212,9 @@ func incompatibleAlarm(v *survey, verdict Assessment, addr string) *Alarm {
 }
 
 // keep stores a copy of a server's data, and records that in the history.
+//
+// A managed server's copy consists of hard links to its AOF. If its node is unreachable or lacks room, the leader fetches a snapshot
+// with PSYNC. Writes that need the server for durability-replicas wait meanwhile.
 func (r *reconciler) keep(ctx context.Context, v *survey, a action, conn *resp.Client, reason string) error {
 	c := v.copies[a.addr]
 	o := Overwrite{Group: r.group, Server: redis.TargetFor(v.s, r.group, a.addr), Keys: c.at.Keys, Bytes: c.dataset, Reason: reason}

@@ -69,6 +69,8 @@ func (o roleChange) run(ctx context.Context, c *resp.Client) error {
 }
 
 // withoutMaster calls do. If the server replies MASTERDOWN, it calls do again with replica-serve-stale-data temporarily enabled.
+//
+// The setting is not changed permanently, because other readers may rely on it.
 func withoutMaster(ctx context.Context, c *resp.Client, do func() error) error {
 	err := do()
 	if se := (*resp.ServerError)(nil); !errors.As(err, &se) || se.Code != "MASTERDOWN" {

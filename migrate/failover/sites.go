@@ -28,6 +28,9 @@ type SiteCopy struct {
 }
 
 // CopyAt returns the best copy of a group's data at a site, according to this node's probes. It is pure.
+//
+// The lag is the age of the copy's heartbeat, which needs no contact with the master. Until the servers of a former primary site are
+// in sync, it counts from the promotion.
 func CopyAt(s *topology.State, g topology.Group, site string, seen map[string]probe.Health, now time.Time) SiteCopy {
 	if g.Site() == site {
 		return SiteCopy{Addr: g.Master}
@@ -78,6 +81,9 @@ func (d *decision) abandoned() bool {
 }
 
 // handOver plans a switchover to the primary site, once that site has the leader and enough replicas to accept writes.
+//
+// So the voters move first, and with durability-replicas, the new local replicas are synchronized across the link before the
+// switchover.
 func (d *decision) handOver() {
 	site := d.s.Sites.Primary
 	if d.g.Site() == site || d.s.Nodes[d.o.leader].Site != site {
@@ -91,6 +97,8 @@ func (d *decision) handOver() {
 	}
 }
 
+// adoptMaster lets a group without a usable replica at the new primary site serve from its old master, which has returned. The group
+// then moves by a switchover.
 func (r *reconciler) adoptMaster(ctx context.Context, _ action) error {
 	return r.commit(ctx, topology.MasterAdopt{Group: r.group})
 }

@@ -118,6 +118,8 @@ func (r *reconciler) connectRemote(ctx context.Context, a action) error {
 
 // awaitTurn waits until no other remote replica is in a full synchronization, including one that this leader has not started. If it
 // returns true, the caller must receive from c.turn afterwards.
+//
+// With restart-guard off, replicas reconnect without the leader, so several can synchronize concurrently, as after a promotion.
 func (c *Controller) awaitTurn(ctx context.Context, addr string) bool {
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()

@@ -53,6 +53,8 @@ func ReliefOf(s *topology.State, g topology.Group, seen map[string]probe.Health,
 }
 
 // checkRelief returns an error unless a replica would be a better master than an unfit one.
+//
+// A replica on probation takes over only from a master that rejects all writes.
 func checkRelief(master, replica probe.Health, now time.Time) error {
 	if master.CannotPersist { // a slow master is better than one that rejects all writes
 		replica.Troubles = slices.DeleteFunc(slices.Clone(replica.Troubles), func(t probe.Trouble) bool {
@@ -142,6 +144,8 @@ func (r *reconciler) relieveMaster(ctx context.Context, a action) error {
 }
 
 // patience returns how long a switchover waits for its old master to reply. One with a slow disk may have two writes to finish.
+//
+// With fsyncs of 8 seconds, a switchover takes about 15 seconds, or 25 to 40 with appendfsync always.
 func (t *promoting) patience() time.Duration {
 	if t.Kind != topology.PromotionSwitchover || t.run.c.cfg.Watcher.Snapshot()[t.From].Unfit() == "" {
 		return 0

@@ -56,6 +56,13 @@ const (
 
 // Compare orders two copies. If proven is false, both end within the same heartbeat interval, and the order is an estimate that the
 // key counts do not contradict.
+//
+// The order is an estimate if keys or hash fields have expired since the restart, if an AOF is compared with an RDB file, after two
+// restarts in a row, or for a master's RDB file before Redis 7. If expiries could explain an AOF's lead, the copy with more keys wins,
+// or else the one without expiries.
+//
+// The order can be unknown if an AOF was rewritten in the last second, if an AOF is compared with an RDB file under WAIT or PUBLISH
+// traffic, without heartbeats, or if both servers restarted between a full synchronization and the next heartbeat.
 func Compare(a, b Copy) (order Order, proven bool) {
 	if a.ReplID != "" && a.ReplID == b.ReplID {
 		return orderOf(cmp.Compare(a.Offset, b.Offset)), true
