@@ -9,14 +9,22 @@ import (
 	"strings"
 	"testing"
 
+	urfave "github.com/urfave/cli/v2"
+
 	"codis/admin"
 	"codis/admin/cli"
+	"codis/admin/config"
+	"codis/admin/demo"
+	"codis/admin/docs"
 	"codis/admin/node/internal/nodetest"
+	"codis/admin/recovery"
+	"codis/admin/traffic"
+	"codis/admin/transfer"
 )
 
 const commandsIntro = "# Admin commands\n\n" +
-	"Send these commands to any node with any Redis client, or use the CLI form. The node forwards changes to the leader.\n" +
-	"This page is generated from `CODIS.HELP`.\n\n" +
+	"Send the `CODIS.*` commands to any node with any Redis client, or use the CLI form. The node forwards changes to the leader.\n" +
+	"This page is generated from `CODIS.HELP`, which also lists the internal commands that the CLI and the nodes use.\n\n" +
 	"- `--json` prints the HTTP API's response, and `--watch` refreshes the output continuously.\n" +
 	"- `source <(codis completion bash)` enables shell completion. zsh and fish are also supported.\n"
 
@@ -47,6 +55,8 @@ func commandsPage(lines []string) string {
 	cell := func(text string) string { return strings.ReplaceAll(strings.TrimSpace(text), "|", `\|`) }
 	parts := strings.Split(strings.Join(lines, "\n"), "\n\n")
 	var b strings.Builder
+	b.WriteString("\n## CLI-only commands\n\nThese have no RESP or HTTP form. `--help` lists their arguments and flags.\n\n")
+	writeCLIOnly(&b, "codis", append(cli.Commands(), config.Command(nil), demo.Command(), recovery.Command(), transfer.Command(), traffic.Command(), docs.Command()))
 	writeCommands(&b, parts[0])
 	b.WriteString("\n## Replies and errors\n\n")
 	for i, line := range strings.Split(parts[1], "\n") {
@@ -68,6 +78,25 @@ func commandsPage(lines []string) string {
 	return b.String()
 }
 
+// writeCLIOnly writes a list item for each command that is not the CLI form of an operation.
+func writeCLIOnly(b *strings.Builder, parent string, commands []*urfave.Command) {
+	for _, c := range commands {
+		name := parent + " " + c.Name
+		isForm := func(op *admin.Operation) bool {
+			return !isInternal(op) && strings.HasPrefix(strings.ToLower(strings.ReplaceAll(op.Words(), ".", " "))+" ", name+" ")
+		}
+		if slices.ContainsFunc(admin.Operations(), isForm) {
+			writeCLIOnly(b, name, c.Subcommands)
+		} else if !c.Hidden {
+			fmt.Fprintf(b, "- `%s`: %s.\n", name, c.Usage)
+		}
+	}
+}
+
+func isInternal(op *admin.Operation) bool {
+	return op.HTTP == "" && slices.Contains([]string{"CODIS.BACKUP", "CODIS.RESTORE", "CODIS.REWIND", "CODIS.PEER"}, op.Name)
+}
+
 // commandSections maps the first command of each section to its heading.
 var commandSections = map[string]string{
 	"CODIS.INFO": "Status", "CODIS.NODES": "Nodes", "CODIS.GROUPS": "Groups", "CODIS.SCALE": "Managed servers", "CODIS.ASSIGN": "Slots and rules",
@@ -79,6 +108,9 @@ func writeCommands(b *strings.Builder, help string) {
 	uses := func(a admin.Arg) int { return strings.Count(help, " "+a.Keyword+": "+a.Doc+"\n") }
 	var common []string
 	for _, op := range admin.Operations() {
+		if isInternal(op) {
+			continue
+		}
 		if heading := commandSections[op.Words()]; heading != "" {
 			fmt.Fprintf(b, "\n## %s\n\n", heading)
 		}
@@ -87,7 +119,7 @@ func writeCommands(b *strings.Builder, help string) {
 		if slices.ContainsFunc(op.Args, func(a admin.Arg) bool { return a.Grammar == "FORCE" }) {
 			required = []string{"FORCE"}
 		}
-		if !slices.Contains([]string{"CODIS.BACKUP", "CODIS.RESTORE", "CODIS.PEER", "CODIS.JSON", "CODIS.HELP"}, op.Name) {
+		if op.Name != "CODIS.JSON" && op.Name != "CODIS.HELP" {
 			fmt.Fprintf(b, " or `%s`", commandLine(op, required...))
 		}
 		fmt.Fprintf(b, ":\n  %s.", op.Help)

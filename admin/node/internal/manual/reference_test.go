@@ -60,7 +60,7 @@ func supportOf(c *command.Command) (level, note string) {
 	case c.Policy == command.PolicyBroadcast:
 		return "supported", "Runs on every master"
 	case c.Policy == command.PolicyExec:
-		return "same slot only", "Unless [split transactions](clients.md#transactions) are enabled"
+		return "same slot only", "By default, a transaction of only reads, deletions, TTL changes and expiring strings is instead split by group, and [not atomic](guarantees.md#atomicity)"
 	case c.Local == command.LocalEmptyArray, c.Local == command.LocalEmptyMap:
 		return "supported", "Always returns an empty reply"
 	case c.Local == command.LocalClientID:
