@@ -2,8 +2,11 @@ package bucket
 
 import (
 	"context"
+	"crypto/x509"
+	"fmt"
 	"net"
 	"net/http"
+	"os"
 	"time"
 
 	"github.com/minio/minio-go/v7"
@@ -12,11 +15,23 @@ import (
 // stallLimit is how long a connection may transfer nothing. minio-go limits only the wait for a response's header.
 const stallLimit = 90 * time.Second
 
-// newTransport returns minio-go's transport for a URL scheme, with stallLimit.
+// newTransport returns minio-go's transport for a URL scheme, with stallLimit and the CA certificates in AWS_CA_BUNDLE.
 func newTransport(scheme string) (*http.Transport, error) {
 	t, err := minio.DefaultTransport(scheme == "https")
 	if err != nil {
 		return nil, err
+	}
+	if path := os.Getenv("AWS_CA_BUNDLE"); path != "" && scheme == "https" {
+		bundle, err := os.ReadFile(path)
+		if err != nil {
+			return nil, fmt.Errorf("AWS_CA_BUNDLE: %w", err)
+		}
+		if t.TLSClientConfig.RootCAs, err = x509.SystemCertPool(); err != nil {
+			t.TLSClientConfig.RootCAs = x509.NewCertPool()
+		}
+		if !t.TLSClientConfig.RootCAs.AppendCertsFromPEM(bundle) {
+			return nil, fmt.Errorf("AWS_CA_BUNDLE: %s has no PEM certificate", path)
+		}
 	}
 	dial := t.DialContext
 	t.DialContext = func(ctx context.Context, network, addr string) (net.Conn, error) {
