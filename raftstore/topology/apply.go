@@ -45,6 +45,7 @@ func Apply(s *State, index uint64, c Command) (*State, Outcome) {
 		next.remember(s, c.At)
 		next.settleFleet()
 		next.settlePasswords()
+		next.settleBackups(s)
 		if what := c.Body.describe(next); what != "" {
 			next.record(Change{Epoch: index, At: c.At, Who: c.Who, What: what}, eventOf(c.Body))
 		}

@@ -10,6 +10,12 @@ import (
 // ScheduleFormat is the first format in which the cluster schedules and lists its backups.
 const ScheduleFormat Format = 9
 
+// RetentionFormat is the first format that records which backups are protected, whether retention works, and a change of backup-endpoint.
+const RetentionFormat Format = 10
+
+// maxProtected bounds the protected backups, of which a data set that often shrinks would otherwise collect ever more.
+const maxProtected = 3
+
 // maxBackups bounds Backups.List, and the setting backup-keep.
 const maxBackups = 500
 
@@ -28,6 +34,16 @@ type Backups struct {
 	List []StoredBackup `json:"list,omitempty"`
 	// Attempt is the last scheduled backup.
 	Attempt BackupAttempt `json:"attempt,omitzero"`
+	// Unpruned is why the last backup could not delete older ones.
+	Unpruned string `json:"unpruned,omitempty"`
+	// EndpointEpoch is the epoch at which backup-endpoint last changed.
+	EndpointEpoch uint64 `json:"endpoint_epoch,omitempty"`
+}
+
+// BackupSize is the amount of data in a backup.
+type BackupSize struct {
+	Keys  int64 `json:"keys,omitempty"`
+	Bytes int64 `json:"bytes,omitempty"`
 }
 
 // StoredBackup is a Backup and where it is.
@@ -39,6 +55,37 @@ type StoredBackup struct {
 	Incarnation string `json:"incarnation,omitempty"`
 	// Scheduled is false for a backup that a command has taken.
 	Scheduled bool `json:"scheduled,omitempty"`
+	// Keys is 0 if it is unknown.
+	Keys int64 `json:"keys,omitempty"`
+	// ShrunkTo is the size of the next backup, while this one is protected.
+	ShrunkTo BackupSize `json:"shrunk_to,omitzero"`
+	// FormerEndpoint is set for a backup in a bucket once backup-endpoint has changed.
+	FormerEndpoint bool `json:"former_endpoint,omitempty"`
+}
+
+// Protected reports whether retention must keep the backup, because it is the last one before a drastic shrink.
+func (b StoredBackup) Protected() bool { return b.ShrunkTo != BackupSize{} }
+
+func isInBucket(location string) bool { return strings.HasPrefix(strings.ToLower(location), "s3://") }
+
+// settleBackups treats a change of backup-endpoint as a new destination, although the URLs stay the same.
+func (s *State) settleBackups(before *State) {
+	if s.Format < RetentionFormat {
+		return
+	}
+	if s.Settings["backup-to"] != before.Settings["backup-to"] {
+		s.Backups.Unpruned = ""
+	}
+	if s.Settings["backup-endpoint"] == before.Settings["backup-endpoint"] {
+		return
+	}
+	s.Backups.EndpointEpoch, s.Backups.List = s.Epoch, slices.Clone(s.Backups.List)
+	for i, b := range s.Backups.List {
+		s.Backups.List[i].FormerEndpoint = isInBucket(b.Location)
+	}
+	if isInBucket(s.Backups.Attempt.To) {
+		s.Backups.Attempt.To, s.Backups.Unpruned = "", ""
+	}
 }
 
 // BackupAttempt is the leader's request that a node takes a backup.
@@ -46,7 +93,7 @@ type BackupAttempt struct {
 	// ID is the epoch of the request.
 	ID   uint64 `json:"id"`
 	Node string `json:"node"`
-	// To is the setting backup-to at that time.
+	// To is the setting backup-to at that time. It is empty once the bucket's endpoint has changed.
 	To string `json:"to"`
 	// At is when the attempt began or, unless it is Running, ended, in Unix milliseconds.
 	At      int64 `json:"at"`
@@ -56,9 +103,9 @@ type BackupAttempt struct {
 	Error    string `json:"error,omitempty"`
 }
 
-// Exists reports whether the machine that has a backup's files is still a member, or the files are elsewhere.
+// Exists reports whether the cluster can still reach a backup: its machine has not left, and its bucket's endpoint has not changed.
 func (s *State) Exists(b StoredBackup) bool {
-	return b.Node == "" || s.Nodes[b.Node].Incarnation == b.Incarnation
+	return !b.FormerEndpoint && (b.Node == "" || s.Nodes[b.Node].Incarnation == b.Incarnation)
 }
 
 // LastBackup returns the newest backup that still exists, or the zero value.
@@ -95,7 +142,7 @@ func (s *State) BackupMaxAge() time.Duration {
 
 // BackupFailures returns the number of consecutive scheduled backups to the current destination that have failed.
 func (s *State) BackupFailures() int {
-	if a := s.Backups.Attempt; a.To == s.Settings.Text("backup-to") {
+	if a := s.Backups.Attempt; a.To != "" && a.To == s.Settings.Text("backup-to") {
 		return a.Failures
 	}
 	return 0
@@ -138,6 +185,9 @@ func (b BackupStart) apply(s *State, c Command, index uint64) *Error {
 	last, next := s.Backups.Attempt, BackupAttempt{ID: index, Node: b.Node, To: s.Settings.Text("backup-to"), At: c.At, Running: true}
 	if last.Running || next.To == "" {
 		return refuse(CodeStale, "a backup is running, or none is scheduled")
+	}
+	if s.Format >= RetentionFormat && s.NextBackup() > c.At { // the schedule has changed since the leader's decision
+		return refuse(CodeStale, "no backup is due")
 	}
 	if last.To == next.To {
 		next.Failures, next.Error = last.Failures, last.Error
@@ -182,11 +232,19 @@ type BackupDone struct {
 	Attempt uint64 `json:"attempt,omitempty"`
 	// Deleted lists the locations that retention has deleted.
 	Deleted []string `json:"deleted,omitempty"`
+	// The remaining fields need RetentionFormat. Keys is as in StoredBackup, and Unpruned as in Backups.
+	Keys     int64  `json:"keys,omitempty"`
+	Unpruned string `json:"unpruned,omitempty"`
+	// Protect is the location of the previous backup, if this one is drastically smaller.
+	Protect string `json:"protect,omitempty"`
 }
 
 func (BackupDone) typeName() string { return "backup-done" }
 
 func (b BackupDone) since() Format {
+	if b.Keys != 0 || b.Unpruned != "" || b.Protect != "" {
+		return RetentionFormat
+	}
 	if b.Bytes != 0 || b.Node != "" || b.Attempt != 0 || b.Deleted != nil {
 		return ScheduleFormat
 	}
@@ -207,11 +265,55 @@ func (b BackupDone) apply(s *State, c Command, _ uint64) *Error {
 		a.Running, a.At, a.Failures, a.Error = false, c.At, 0, ""
 	}
 	name := func(location string) string { return location[strings.LastIndexByte(location, '/')+1:] } // hosts may share a directory
-	list := slices.DeleteFunc(slices.Clone(s.Backups.List), func(old StoredBackup) bool {
-		return !s.Exists(old) || old.Location == s.Backup.Location || slices.ContainsFunc(b.Deleted, func(gone string) bool { return name(gone) == name(old.Location) })
+	list := slices.DeleteFunc(b.protect(s.Backups.List), func(old StoredBackup) bool {
+		lost := !s.Exists(old) && !(old.FormerEndpoint && old.Protected()) // the new endpoint may be another name of the same store
+		return lost || old.Location == s.Backup.Location || slices.ContainsFunc(b.Deleted, func(gone string) bool { return name(gone) == name(old.Location) })
 	})
 	stored := StoredBackup{Backup: s.Backup, Bytes: b.Bytes, Node: b.Node, Incarnation: s.Nodes[b.Node].Incarnation, Scheduled: b.Attempt != 0}
-	s.Backups.List = append(list[max(0, len(list)+1-maxBackups):], stored)
+	stored.Keys, stored.FormerEndpoint = b.Keys, stored.Scheduled && b.Attempt < s.Backups.EndpointEpoch && isInBucket(b.Location)
+	if to := s.Settings.Text("backup-to"); to == "" || stored.IsIn(to) {
+		s.Backups.Unpruned = clip(b.Unpruned)
+	}
+	if len(list) >= maxBackups {
+		oldest := slices.IndexFunc(list, func(old StoredBackup) bool { return !old.Protected() })
+		list = slices.Delete(list, oldest, oldest+1)
+	}
+	s.Backups.List = append(list, stored)
+	return nil
+}
+
+// protect returns a copy of list in which b.Protect is protected. Beyond maxProtected, the smallest other one loses its protection.
+func (b BackupDone) protect(list []StoredBackup) []StoredBackup {
+	list = slices.Clone(list)
+	var smallest *StoredBackup
+	count := 0
+	for i, old := range list {
+		if old.Location == b.Protect {
+			list[i].ShrunkTo, count = BackupSize{Keys: b.Keys, Bytes: b.Bytes}, count+1
+		} else if old.Protected() {
+			if count++; smallest == nil || old.Bytes < smallest.Bytes {
+				smallest = &list[i]
+			}
+		}
+	}
+	if count > maxProtected {
+		smallest.ShrunkTo = BackupSize{}
+	}
+	return list
+}
+
+// BackupRelease ends the protection of all backups.
+type BackupRelease struct{}
+
+func (BackupRelease) typeName() string       { return "backup-release" }
+func (BackupRelease) since() Format          { return RetentionFormat }
+func (BackupRelease) describe(*State) string { return "released the protected backups" }
+
+func (BackupRelease) apply(s *State, _ Command, _ uint64) *Error {
+	s.Backups.List = slices.Clone(s.Backups.List)
+	for i := range s.Backups.List {
+		s.Backups.List[i].ShrunkTo = BackupSize{}
+	}
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"fmt"
 	"testing"
 	"time"
 )
@@ -42,5 +43,47 @@ func TestBackupSchedule(t *testing.T) {
 		if next := time.Duration(s.NextBackup()) * time.Millisecond; next != tc.next || s.BackupMaxAge() != tc.maxAge {
 			t.Errorf("%s: got %v and %v, want %v and %v", tc.name, next, s.BackupMaxAge(), tc.next, tc.maxAge)
 		}
+	}
+}
+
+func TestAnotherEndpointIsANewDestination(t *testing.T) {
+	s := mustApply(t, initialised(t), SettingSet{Name: "backup-to", Value: "s3://b"})
+	start := Command{At: 1, Body: BackupStart{Node: "n0"}}
+	if _, out := Apply(mustApply(t, s, BackupDone{Location: "s3://b/0"}), s.Epoch+2, start); out.Code != CodeStale {
+		t.Errorf("starting a backup that is not due: got %+v", out)
+	}
+	s, _ = Apply(s, s.Epoch+1, start)
+	for _, body := range []Body{
+		BackupDone{Location: "s3://b/1", Bytes: 9}, BackupDone{Location: "s3://b/2", Bytes: 1, Protect: "s3://b/1"},
+		SettingSet{Name: "backup-endpoint", Value: "http://new"},
+	} {
+		s = mustApply(t, s, body)
+	}
+	id := s.Backups.Attempt.ID
+	for _, end := range []Body{BackupDone{Location: "s3://b/3", Attempt: id}, BackupFailed{Attempt: id}} {
+		if s := mustApply(t, s, end); s.LastBackup().Location != "" || s.NextBackup() != 1 || s.BackupFailures() != 0 || !s.Backups.List[0].Protected() {
+			t.Errorf("after %T: got %+v", end, s.Backups)
+		}
+	}
+}
+
+func TestLargestAndLatestBackupsStayProtected(t *testing.T) {
+	s := initialised(t)
+	for _, size := range []int64{50, 900, 20, 70, 10} {
+		location := fmt.Sprint("h:/", size)
+		s = mustApply(t, s, BackupDone{Location: location, Bytes: size})
+		s = mustApply(t, s, BackupDone{Location: "h:/empty", Bytes: 1, Protect: location})
+	}
+	for i := range maxBackups {
+		s = mustApply(t, s, BackupDone{Location: fmt.Sprint("h:/later", i)})
+	}
+	var got []int64
+	for _, b := range s.Backups.List {
+		if b.Protected() {
+			got = append(got, b.Bytes)
+		}
+	}
+	if fmt.Sprint(got) != "[900 70 10]" || len(s.Backups.List) != maxBackups {
+		t.Errorf("got %v among %d backups", got, len(s.Backups.List))
 	}
 }

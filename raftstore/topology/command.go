@@ -149,7 +149,7 @@ var decoders = tableOf(
 	bodyOf[LayoutSet](), bodyOf[ManagedAdd](), bodyOf[ManagedAdvance](), bodyOf[ManagedGroupDel](), bodyOf[ManagedMove](), bodyOf[NodeReset](),
 	bodyOf[ReplicaDiverged](), bodyOf[GroupRollback](), bodyOf[GroupIdentity](),
 	bodyOf[JournalPurge](), bodyOf[JournalHold](), bodyOf[RewindNote](), bodyOf[RewindRenew](), bodyOf[FlushNote](),
-	bodyOf[BackupStart](), bodyOf[BackupFailed](), bodyOf[BackupDone](), bodyOf[RestoreDone](), bodyOf[RotationBegin](), bodyOf[RotationAdvance](),
+	bodyOf[BackupStart](), bodyOf[BackupFailed](), bodyOf[BackupDone](), bodyOf[BackupRelease](), bodyOf[RestoreDone](), bodyOf[RotationBegin](), bodyOf[RotationAdvance](),
 	bodyOf[SiteNote](), bodyOf[SiteStandby](), bodyOf[SitePromote](), bodyOf[MasterAdopt](), bodyOf[Supersede](), bodyOf[FormerState](), bodyOf[SlotsConfirm](), bodyOf[SlotsRevert](), bodyOf[JobSkipStandby](),
 	bodyOf[JobCreate](), bodyOf[JobSetState](), bodyOf[JobLimit](), bodyOf[JobForce](), bodyOf[JobReport](),
 	bodyOf[SlotsHold](), bodyOf[SlotsMigrate](), bodyOf[SlotsReverse](), bodyOf[SlotsForced](), bodyOf[SlotsRelease](), bodyOf[SlotsDone](), bodyOf[SlotsCleaned](),

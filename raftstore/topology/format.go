@@ -16,7 +16,7 @@ import (
 //	8  the journal, successors, credentials that a recovery has brought back, automatic co-location rules, reusable tokens
 //	9  rules for objects, exact keys and split transactions, concurrent rule jobs, batch transactions, checked scripts,
 //	   exclusive rewinds, holds in the journal, scheduled backups, limits by user, problems in the history
-//	10 objects with several prefixes, events in the history
+//	10 objects with several prefixes, events in the history, protected backups
 //
 // A command newer than oldestFormat has a since method, and a newer setting has a Since field. New fields are omitted from JSON
 // while zero. The effect of an existing command may change only for states that older formats cannot represent.
