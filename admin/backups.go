@@ -18,8 +18,13 @@ func backupOperations() []Operation {
 		Name: "CODIS.BACKUPS", HTTP: "backups GET /backups", Do: operation.Read((*Ops).backups),
 		Help: "List the cluster's backups, and show when the next one is due",
 		About: "The cluster takes backups once the setting backup-to names a bucket or a directory. Those of codis backup are\n" +
-			"listed too. Files that you have deleted yourself stay listed. See codis docs backup.",
-		Examples: []string{"codis backups"},
+			"listed too. Files that you have deleted yourself stay listed. With a directory or an s3:// URL, the codis\n" +
+			"command lists the backups of all clusters that are stored there, and needs no node. See codis docs backup.",
+		Examples: []string{"codis backups", "codis backups s3://bucket/codis"},
+	}, {
+		Name: "CODIS.BACKUPS", Sub: "RELEASE", HTTP: "releaseBackups POST /backups/release", Admin: true, Do: operation.Change((*Ops).releaseBackups),
+		Help:     "Let retention delete the backups that are protected because the data shrank after them",
+		Examples: []string{"codis backups release"},
 	}, {
 		Name: "CODIS.BACKUP", Sub: "ACCESS", Admin: true, Do: operation.Read((*Ops).backupAccess),
 		Help: "Return the managed groups and their password, for codis backup",
@@ -63,17 +68,23 @@ type Backups struct {
 // StoredBackup is a backup that was verified when it was written.
 type StoredBackup struct {
 	operation.Named
-	At       int64  `json:"at" doc:"Completion time in Unix milliseconds"`
-	Location string `json:"location" doc:"URL, or host and directory"`
-	Bytes    *int64 `json:"bytes" doc:"Null if unknown"`
-	Node     Text   `json:"node" doc:"Node whose machine has the files; null if they are elsewhere"`
-	State    string `json:"state" enum:"verified,gone" doc:"gone: its machine has left the cluster"`
+	At        int64  `json:"at" doc:"Completion time in Unix milliseconds"`
+	Location  string `json:"location" doc:"URL, or host and directory"`
+	Bytes     *int64 `json:"bytes" doc:"Null if unknown"`
+	Node      Text   `json:"node" doc:"Node whose machine has the files; null if they are elsewhere"`
+	State     string `json:"state" enum:"verified,gone" doc:"gone: its machine has left the cluster, or backup-endpoint has changed"`
+	Keys      *int64 `json:"keys" doc:"Null if unknown or none"`
+	Protected bool   `json:"protected" doc:"Retention keeps it, because the next backup was drastically smaller"`
+}
+
+func (o *Ops) releaseBackups(ctx context.Context, who Caller, _ none) (Notes, error) {
+	return Notes{}, o.propose(ctx, who, topology.BackupRelease{})
 }
 
 func (o *Ops) backups(context.Context, Caller, none) (Backups, error) {
 	s := o.cfg.Store.State()
 	all := Backups{To: s.Settings.Text("backup-to"), Next: nextBackup(s)}
-	if a := s.Backups.Attempt; a.To == all.To {
+	if a := s.Backups.Attempt; a.To != "" && a.To == all.To {
 		if all.Error = Text(a.Error); a.Running {
 			all.Running = Text(a.Node)
 		}
@@ -83,7 +94,7 @@ func (o *Ops) backups(context.Context, Caller, none) (Backups, error) {
 		list = []topology.StoredBackup{{Backup: s.Backup}}
 	}
 	for _, b := range slices.Backward(list) {
-		one := StoredBackup{At: b.At, Location: b.Location, Bytes: orNull(b.Bytes), Node: Text(b.Node), State: "verified"}
+		one := StoredBackup{At: b.At, Location: b.Location, Bytes: orNull(b.Bytes), Node: Text(b.Node), State: "verified", Keys: orNull(b.Keys), Protected: b.Protected()}
 		if !s.Exists(b) {
 			one.State = "gone"
 		}
@@ -112,20 +123,33 @@ type BackupDetails struct {
 	Remote bool `json:"remote,omitempty"`
 	// Deleted lists the locations that retention has deleted.
 	Deleted []string `json:"deleted,omitempty"`
+	// Keys, Unpruned and Protect are as in topology.BackupDone.
+	Keys     int64  `json:"keys,omitempty"`
+	Unpruned string `json:"unpruned,omitempty"`
+	Protect  string `json:"protect,omitempty"`
+}
+
+// Record returns the command that records a backup, with the details that a storage format supports. node has written the files.
+func (d BackupDetails) Record(location string, format topology.Format, node string) topology.BackupDone {
+	done := topology.BackupDone{Location: location}
+	if format >= topology.ScheduleFormat {
+		if done.Bytes, done.Deleted = d.Bytes, d.Deleted; !d.Remote {
+			done.Node = node
+		}
+	}
+	if format >= topology.RetentionFormat {
+		done.Keys, done.Unpruned, done.Protect = d.Keys, operation.OneLine(d.Unpruned), d.Protect
+	}
+	return done
 }
 
 func (o *Ops) backupDone(ctx context.Context, who Caller, r backupDone) (Notes, error) {
-	s, done := o.cfg.Store.State(), topology.BackupDone{Location: operation.OneLine(r.Location)}
+	s := o.cfg.Store.State()
 	var details BackupDetails
 	if r.Details != "" && json.Unmarshal([]byte(r.Details), &details) != nil {
 		return Notes{}, operation.BadArg("cannot parse the details")
 	}
-	if s.Format >= topology.ScheduleFormat {
-		if done.Bytes, done.Deleted = details.Bytes, details.Deleted; !details.Remote {
-			done.Node = who.machineIn(s)
-		}
-	}
-	return Notes{}, o.propose(ctx, who, done)
+	return Notes{}, o.propose(ctx, who, details.Record(operation.OneLine(r.Location), s.Format, who.machineIn(s)))
 }
 
 // machineIn returns a node on whose machine the caller runs, as far as its address shows, or "".

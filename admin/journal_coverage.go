@@ -91,7 +91,9 @@ func (o *Ops) retentionLoss(ctx context.Context, who Caller, settings []topology
 				}
 			}
 		case one.Name == "backup-keep" && is.Int(one.Name) < was.Int(one.Name):
-			stored := slices.DeleteFunc(slices.Clone(o.cfg.Store.State().Backups.List), func(b topology.StoredBackup) bool { return !b.IsIn(was.Text("backup-to")) })
+			stored := slices.DeleteFunc(slices.Clone(o.cfg.Store.State().Backups.List), func(b topology.StoredBackup) bool {
+				return b.Protected() || b.FormerEndpoint || !b.IsIn(was.Text("backup-to"))
+			})
 			if n := len(stored) + 1 - is.Int(one.Name); n > 0 && len(stored) > 0 {
 				notes = append(notes, fmt.Sprintf("the next backup deletes the %d oldest ones", n))
 			}

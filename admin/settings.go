@@ -176,7 +176,7 @@ func (o *Ops) configSet(ctx context.Context, who Caller, r configSet) (done Conf
 			return done, err
 		}
 	}
-	unable, err := o.checkDestination(ctx, r.Settings)
+	unable, err := o.cfg.Safety.checkDestination(ctx, o.cfg.Store.State(), r.Settings)
 	if err != nil {
 		return done, err
 	}

@@ -51,6 +51,7 @@ func TestRequestsBecomeCommands(t *testing.T) {
 		{"GET /kept", "", "CODIS.KEPT"},
 		{"GET /journal", "", "CODIS.JOURNAL"},
 		{"DELETE /journal", "", "CODIS.JOURNAL PURGE"},
+		{"POST /backups/release", "", "CODIS.BACKUPS RELEASE"},
 		{"DELETE /kept/c1", "", "CODIS.KEPT DEL c1"},
 		{"POST /groups/2/ack", `{}`, "CODIS.GROUP ACK 2"},
 		{"POST /groups/2/replace", `{"addr":"h:1","force":true}`, "CODIS.GROUP REPLACE 2 h:1 FORCE"},

@@ -28,6 +28,8 @@ var (
 	ErrNotEmpty = errors.New("not empty")
 	// ErrMismatch is returned when a file or a restored server differs from what was backed up.
 	ErrMismatch = errors.New("does not match the backup")
+	// ErrDeleteDenied is returned for a destination that can store backups, but refuses to delete them.
+	ErrDeleteDenied = errors.New("deletion is denied")
 )
 
 // Config configures Save, Verify, Restore and Rewind.

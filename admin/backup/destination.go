@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -33,7 +34,10 @@ func CheckDestination(ctx context.Context, c Config) error {
 	}
 	_, unlisted := folder.List(ctx)
 	_, unread := folder.Read(ctx, "file")
-	return errors.Join(unlisted, unread, folder.Delete(ctx, "file"))
+	if err = folder.Delete(ctx, "file"); bucket.IsDenied(err) && unlisted == nil && unread == nil {
+		return fmt.Errorf("%w: %w", ErrDeleteDenied, err)
+	}
+	return errors.Join(unlisted, unread, err)
 }
 
 // isRemoteDir reports whether a directory is on a network file system, and so survives the loss of this machine.

@@ -27,6 +27,8 @@ type past struct {
 	// databases is the number of databases that clients can use; 0 if it is unknown.
 	databases int
 	warnings  []string
+	// cluster is the ID of the cluster that a backup is of.
+	cluster string
 }
 
 // part is the data of one group.
@@ -135,7 +137,7 @@ func (c Config) pastOfBackup(ctx context.Context) (*past, error) {
 	}
 	servers.Machines = slices.DeleteFunc(servers.Machines, func(m admin.Machine) bool { return !m.Up || len(m.Servers) == 0 || c.Executable != "" })
 	slices.SortStableFunc(servers.Machines, func(a, b admin.Machine) int { return cmp.Compare(len(a.Servers), len(b.Servers)) })
-	p := &past{name: "the backup " + cmp.Or(c.source, c.Dir), warnings: b.warnings,
+	p := &past{name: "the backup " + cmp.Or(c.source, c.Dir), warnings: b.warnings, cluster: b.table.ClusterID,
 		ownership: &ownership{owners: owners(b.table.Slots), placement: (&topology.State{Rules: b.table.Rules}).Placement()}}
 	if slices.Contains(p.owners, 0) {
 		p.name = "the partial backup " + cmp.Or(c.source, c.Dir)

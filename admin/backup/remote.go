@@ -12,6 +12,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"codis/admin"
@@ -26,7 +27,7 @@ const cleanupLimit = 5 * time.Second
 // uploadLimit is the age at which any incomplete upload counts as interrupted.
 const uploadLimit = 24 * time.Hour
 
-// remoteLock is the content of lockFile in a bucket. It has the same name for the cluster as tableFile.
+// remoteLock is the content of lockFile in a bucket.
 type remoteLock struct {
 	ClusterID string `json:"cluster_id"`
 	// Files lists the objects to delete, since unfinished uploads are not listed.
@@ -70,16 +71,21 @@ func remoteSeries(ctx context.Context, f bucket.Folder) (series []remoteBackup, 
 
 func (b remoteBackup) complete() bool { return slices.Contains(b.names, tableFile) }
 
-// owner reads the backup's cluster, which is empty if it is unknown.
-func (b remoteBackup) owner(ctx context.Context) (lock remoteLock) {
-	name := lockFile
-	if b.complete() {
-		name = tableFile
+func (b remoteBackup) incomplete() bool { return !b.complete() }
+
+// listRemote describes complete backups. A bucket that denies deletion may have thousands, so it reads several at a time.
+func listRemote(ctx context.Context, found []remoteBackup) []Listed {
+	list, running := make([]Listed, len(found)), make(chan struct{}, 16)
+	var all sync.WaitGroup
+	for i, b := range found {
+		running <- struct{}{}
+		all.Go(func() {
+			list[i] = describeBackup(b.String(), func(name string) ([]byte, error) { return b.Read(ctx, name) })
+			<-running
+		})
 	}
-	if text, err := b.Read(ctx, name); err == nil {
-		_ = json.Unmarshal(text, &lock) // see above
-	}
-	return lock
+	all.Wait()
+	return list
 }
 
 func (b remoteBackup) lock(ctx context.Context, lock remoteLock) error {
@@ -91,10 +97,10 @@ func (b remoteBackup) lock(ctx context.Context, lock remoteLock) error {
 func (b remoteBackup) remove(ctx context.Context, cluster string) error {
 	for _, name := range b.names {
 		if name != tableFile && name != lockFile && !partialFile.MatchString(name) {
-			return errors.New(name + " is not part of the backup")
+			return fmt.Errorf("%s %w", name, errAnnotated)
 		}
 	}
-	if b.complete() {
+	if b.complete() && !slices.Contains(b.names, lockFile) {
 		if err := b.lock(ctx, remoteLock{ClusterID: cluster, Files: b.names}); err != nil {
 			return err
 		}
@@ -127,7 +133,8 @@ func (c Config) takeRemote(ctx context.Context) (t Taken, err error) {
 		return t, err
 	}
 	b.names, t.Bytes = c.files()
-	cluster := c.clusterID()
+	saved := c.listed()
+	cluster := saved.ClusterID
 	c.removeInterrupted(ctx, folder, cluster) // first, because the store may need their space
 	if err := c.step("uploading and verifying", func(*meter) error { return c.upload(ctx, b, cluster) }); err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupLimit)
@@ -135,17 +142,12 @@ func (c Config) takeRemote(ctx context.Context) (t Taken, err error) {
 		_ = b.remove(ctx, cluster) // see cleanupLimit
 		return t, err
 	}
-	t.Location, t.Notes = b.String(), append(t.Notes, "saved to "+b.String())
-	kept := 1
-	for _, old := range older {
-		switch {
-		case !old.complete() || old.owner(ctx).ClusterID != cluster:
-		case c.Keep == 0 || kept < c.Keep:
-			kept++
-		default:
-			t.noteRemoval(old.String(), old.remove(ctx, cluster))
-		}
+	t.Location, t.Keys, t.Notes = b.String(), saved.Keys, append(t.Notes, "saved to "+b.String())
+	if err := b.Delete(ctx, lockFile); bucket.IsDenied(err) { // the backup is complete even with this file
+		t.Unpruned = err.Error()
 	}
+	c.Dir, older = folder.String(), slices.DeleteFunc(older, remoteBackup.incomplete)
+	c.prune(ctx, &t, cluster, listRemote(ctx, older), func(i int) error { return older[i].remove(ctx, cluster) })
 	return t, nil
 }
 
@@ -154,7 +156,10 @@ func (c Config) takeRemote(ctx context.Context) (t Taken, err error) {
 func (c Config) removeInterrupted(ctx context.Context, folder bucket.Folder, cluster string) {
 	series, _ := remoteSeries(ctx, folder)
 	for _, b := range slices.DeleteFunc(series, remoteBackup.complete) {
-		lock := b.owner(ctx)
+		var lock remoteLock
+		if text, err := b.Read(ctx, lockFile); err != nil || json.Unmarshal(text, &lock) != nil {
+			continue
+		}
 		superseded := c.Scheduled && !lock.Manual
 		timedOut := time.Since(Began(b.String())) > uploadLimit
 		if lock.ClusterID == cluster && (superseded || timedOut) {
@@ -194,7 +199,7 @@ func (c Config) upload(ctx context.Context, b remoteBackup, cluster string) erro
 			return fmt.Errorf("%s/%s %w", b, name, ErrMismatch)
 		}
 	}
-	return b.Delete(ctx, lockFile)
+	return nil
 }
 
 // checkUploaded returns an error if a file other than tableFile is missing from the bucket. That can happen if this node is cut off from
@@ -209,13 +214,13 @@ func (b remoteBackup) checkUploaded(ctx context.Context) error {
 	return err
 }
 
-// fetch downloads the backup at the URL c.Dir, or the newest complete one of the series there, and points c.Dir at the copy. It does
+// fetch downloads the backup at the URL c.Dir, or the one that choose selects from the series there, and points c.Dir at the copy. It does
 // nothing for a directory. The caller must call remove, even after an error.
-func (c *Config) fetch(ctx context.Context) (remove func(), err error) {
+func (c *Config) fetch(ctx context.Context, cluster string) (remove func(), err error) {
 	if remove = func() {}; !bucket.IsURL(c.Dir) {
 		return remove, nil
 	}
-	b, err := c.chooseRemote(ctx)
+	b, err := c.chooseRemote(ctx, cluster)
 	if err != nil {
 		return remove, err
 	}
@@ -244,20 +249,36 @@ func (c *Config) fetch(ctx context.Context) (remove func(), err error) {
 	})
 }
 
-func (c Config) chooseRemote(ctx context.Context) (b remoteBackup, err error) {
+// findRemote returns the backup at the URL c.Dir, or the complete ones of the series there.
+func (c Config) findRemote(ctx context.Context) (_ []remoteBackup, err error) {
+	var b remoteBackup
 	if b.Folder, err = c.openBucket(ctx); err != nil {
-		return b, err
+		return nil, err
 	}
-	if b.names, err = b.List(ctx); err != nil || b.complete() {
-		return b, err
+	if b.names, err = b.List(ctx); err != nil {
+		return nil, err
+	} else if b.complete() {
+		return []remoteBackup{b}, nil
 	}
 	series, err := remoteSeries(ctx, b.Folder)
-	if series = slices.DeleteFunc(series, func(b remoteBackup) bool { return !b.complete() }); err != nil || len(series) == 0 {
-		return b, cmp.Or(err, fmt.Errorf("%s holds no complete backup", b))
+	return slices.DeleteFunc(series, remoteBackup.incomplete), err
+}
+
+func (c Config) chooseRemote(ctx context.Context, cluster string) (remoteBackup, error) {
+	found, err := c.findRemote(ctx)
+	if len(found) == 0 {
+		return remoteBackup{}, cmp.Or(err, fmt.Errorf("%s holds no complete backup", c.Dir))
 	}
-	newest := series[0].owner(ctx).ClusterID
-	if at := slices.IndexFunc(series, func(other remoteBackup) bool { return other.owner(ctx).ClusterID != newest }); at >= 0 {
-		c.reportf("warning: the newest backup is of cluster %s, and %s is of another one", newest, series[at])
+	list := listRemote(ctx, found)
+	at, ok := choose(list, cluster)
+	if !ok {
+		return remoteBackup{}, cmp.Or(ctx.Err(), fmt.Errorf("%s has backups of several clusters, or unreadable ones: %s", c.Dir, candidates(c.Dir, list)))
 	}
-	return series[0], nil
+	for _, older := range list[at+1:] {
+		if older.ClusterID == list[at].ClusterID && hasShrunk(older.size(), list[at].size()) {
+			c.reportf("warning: the newest backup has %d keys, and less than half of the data in %s", list[at].Keys, older)
+			break
+		}
+	}
+	return found[at], nil
 }

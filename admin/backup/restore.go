@@ -21,7 +21,7 @@ import (
 // or the external ones listed in c.Groups or cluster.json. It checks all files and servers first. If it fails or is cancelled before
 // the groups are created, it empties or removes the servers again.
 func Restore(ctx context.Context, c Config) ([]string, error) {
-	remove, err := c.fetch(ctx)
+	remove, err := c.fetch(ctx, "")
 	defer remove()
 	if err != nil {
 		return nil, err
@@ -31,7 +31,7 @@ func Restore(ctx context.Context, c Config) ([]string, error) {
 		return nil, err
 	}
 	if to := b.table.Settings["backup-to"]; to != "" {
-		c.reportf("The restored cluster does not inherit the destination of backups, %s. Set backup-to afterwards.", to)
+		c.reportf("The restored cluster does not inherit the destination of backups, %s. Set backup-to to a new one afterwards.", to)
 	}
 	r := &restorer{Config: c, backup: b}
 	defer r.close()

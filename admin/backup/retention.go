@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -26,13 +27,8 @@ type Taken struct {
 	Notes []string
 }
 
-func (t *Taken) noteRemoval(location string, err error) {
-	if err != nil {
-		t.Notes = append(t.Notes, fmt.Sprintf("warning: cannot delete %s: %v", location, err))
-		return
-	}
-	t.Notes, t.Deleted = append(t.Notes, "deleted "+location), append(t.Deleted, location)
-}
+// errAnnotated is returned for a backup to which someone has added a file. Retention leaves such a backup alone.
+var errAnnotated = errors.New("is not part of the backup")
 
 // Create calls Take, and records the backup in the cluster.
 func Create(ctx context.Context, c Config) ([]string, error) {
@@ -57,7 +53,8 @@ func Take(ctx context.Context, c Config) (t Taken, err error) {
 		t.Remote = true
 		return t, err
 	}
-	var older []Config
+	series := c
+	var older []Listed
 	if c.Keep > 0 {
 		if older, err = c.openSeries(); err != nil {
 			return t, err
@@ -70,10 +67,13 @@ func Take(ctx context.Context, c Config) (t Taken, err error) {
 		}
 		return t, err
 	}
+	saved := c.listed()
 	_, t.Bytes = c.files()
+	t.Keys = saved.Keys
 	if t.Location, t.Remote = locationOf(c.Dir), isRemoteDir(c.Dir); c.Keep > 0 {
 		t.Notes = append(t.Notes, "saved to "+c.Dir)
-		c.prune(older, &t)
+		series.Dir, _ = filepath.Abs(series.Dir) // as in t.Location
+		series.prune(ctx, &t, saved.ClusterID, older, func(i int) error { return Config{Dir: older[i].Location}.remove() })
 	}
 	return t, nil
 }
@@ -85,7 +85,7 @@ func Began(location string) time.Time {
 }
 
 // openSeries returns the backups under c.Dir, newest first. It deletes the incomplete backups of killed runs, to free their space.
-func (c Config) openSeries() (series []Config, err error) {
+func (c Config) openSeries() (series []Listed, err error) {
 	if err := c.makeDir(); err != nil {
 		return nil, err
 	}
@@ -96,30 +96,72 @@ func (c Config) openSeries() (series []Config, err error) {
 		}
 		b := Config{Dir: c.path(e.Name())}
 		if _, err := os.Stat(b.path(lockFile)); err != nil || b.removeIncomplete() != nil {
-			series = append(series, b)
+			series = append(series, b.listed())
 		}
 	}
 	return series, err
 }
 
-// prune deletes the older backups beyond c.Keep. It ignores those of other clusters: after a disaster,
-// backups of the new, empty cluster must not displace the ones that have the data.
-func (c Config) prune(older []Config, t *Taken) {
-	id := c.clusterID()
-	for i, b := range slices.DeleteFunc(older, func(b Config) bool { return id == "" || b.clusterID() != id }) {
-		if i+1 >= c.Keep || Began(b.Dir).Before(c.Expired) {
-			t.noteRemoval(b.Dir, b.remove())
+// prune applies the retention to the series at c.Dir after the backup t. older is ordered newest first, and remove deletes one of them.
+// It ignores the backups of other clusters: after a disaster, those of the new, empty cluster must not displace the ones that have the data.
+func (c Config) prune(ctx context.Context, t *Taken, cluster string, older []Listed, remove func(i int) error) {
+	if warning := SharingWarning(older, cluster); warning != "" {
+		t.Notes = append(t.Notes, warning)
+	}
+	protected, err := c.protect(ctx, t)
+	if err != nil {
+		t.Notes = append(t.Notes, fmt.Sprintf("warning: no backup was deleted, because the cluster did not list the protected ones: %v", err))
+		return
+	}
+	var surplus []int
+	kept := 1
+	for i, b := range older {
+		switch {
+		case c.Keep == 0 || cluster == "" || b.ClusterID != cluster || protected[filepath.Base(b.Location)]:
+		case kept < c.Keep && (bucket.IsURL(c.Dir) || !Began(b.Location).Before(c.Expired)):
+			kept++
+		default:
+			surplus = append(surplus, i)
+		}
+	}
+	for _, i := range slices.Backward(surplus) { // oldest first, because a store may protect objects up to some age
+		location, err := older[i].Location, remove(i)
+		if err == nil {
+			t.Notes, t.Deleted = append(t.Notes, "deleted "+location), append(t.Deleted, location)
+			continue
+		}
+		if t.Notes = append(t.Notes, fmt.Sprintf("warning: cannot delete %s: %v", location, err)); !errors.Is(err, errAnnotated) {
+			t.Unpruned = err.Error()
+		}
+		if bucket.IsDenied(err) {
+			return
 		}
 	}
 }
 
-// clusterID returns the cluster ID of a complete, readable backup, and otherwise "".
-func (c Config) clusterID() string {
-	var e admin.Export
-	if text, err := os.ReadFile(c.path(tableFile)); err != nil || json.Unmarshal(text, &e) != nil {
-		return ""
+// protect returns the names of the backups that retention must keep, and sets t.Protect. It uses the cluster's list, because the previous
+// backup of the series at c.Dir may be on another machine.
+func (c Config) protect(ctx context.Context, t *Taken) (map[string]bool, error) {
+	var recorded admin.Backups
+	if err := c.retry(ctx, &recorded, "CODIS.BACKUPS"); err != nil && !unsupported(err) {
+		return nil, err
 	}
-	return e.ClusterID
+	names, compared := map[string]bool{}, !c.At.IsZero()
+	for _, b := range recorded.Backups {
+		lost := b.State == "gone" && b.Node != ""
+		if !compared && !lost && !Began(b.Location).IsZero() && (topology.Backup{Location: b.Location}).IsIn(c.Dir) {
+			compared = true
+			before := topology.BackupSize{Keys: *cmp.Or(b.Keys, new(int64)), Bytes: *cmp.Or(b.Bytes, new(int64))}
+			if hasShrunk(before, topology.BackupSize{Keys: t.Keys, Bytes: t.Bytes}) {
+				t.Protect, b.Protected = b.Location, true
+				t.Notes = append(t.Notes, "warning: this backup has less than half of the data in "+b.Location+", so that one was kept")
+			}
+		}
+		if b.Protected {
+			names[filepath.Base(b.Location)] = true
+		}
+	}
+	return names, nil
 }
 
 // remove deletes a backup. It first marks the backup as incomplete, so that the next run finishes an interrupted removal.
@@ -130,7 +172,7 @@ func (c Config) remove() error {
 	}
 	for _, e := range entries {
 		if name := e.Name(); name != tableFile && name != lockFile && !partialFile.MatchString(name) {
-			return errors.New(name + " is not part of the backup")
+			return fmt.Errorf("%s %w", name, errAnnotated)
 		}
 	}
 	if err := os.Rename(c.path(tableFile), c.path(lockFile)); err != nil {

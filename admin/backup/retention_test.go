@@ -20,7 +20,7 @@ func TestRetention(t *testing.T) {
 			recorded++
 		}
 		table := fmt.Sprintf(`{"cluster_id": %q, "groups": [{"id": 1, "master": %q}]}`, cluster, server.Addr)
-		return []byte(map[string]string{"CODIS.JOBS": jobs, "CODIS.GROUPS": "[]", "CODIS.EXPORT": table}[command[0]]), nil
+		return []byte(map[string]string{"CODIS.JOBS": jobs, "CODIS.GROUPS": "[]", "CODIS.BACKUPS": "{}", "CODIS.EXPORT": table}[command[0]]), nil
 	}}
 	check := func(err error) {
 		t.Helper()
@@ -72,4 +72,20 @@ func TestRetention(t *testing.T) {
 	recent := create()
 	c.Expired = Began(recent) // other machines have the rest of the seven
 	expect(foreign, annotated, renamed, running.Dir, recent, create())
+}
+
+func TestChoiceAmongClusters(t *testing.T) {
+	a, b, unreadable := Listed{ClusterID: "a"}, Listed{ClusterID: "b"}, Listed{Error: "timeout"}
+	for _, tc := range []struct {
+		list    []Listed
+		cluster string
+		want    int // -1 if the user must choose
+	}{
+		{[]Listed{b, a, a, unreadable}, "a", 1}, {[]Listed{b, b}, "a", 0}, {[]Listed{b, a}, "c", -1},
+		{[]Listed{unreadable, a}, "a", -1}, {[]Listed{b, unreadable}, "", -1},
+	} {
+		if at, ok := choose(tc.list, tc.cluster); ok != (tc.want >= 0) || ok && at != tc.want {
+			t.Errorf("%v for %q: got %d and %v, want %d", tc.list, tc.cluster, at, ok, tc.want)
+		}
+	}
 }

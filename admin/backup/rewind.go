@@ -114,8 +114,12 @@ func Rewind(ctx context.Context, c Config, options Rewinding) (Rewound, error) {
 	defer r.cluster.close()
 	defer r.deletions.close()
 	defer r.writes.close()
+	var own admin.Export
+	if err := r.call(ctx, &own, "CODIS.EXPORT"); err != nil {
+		return r.result, withOutcome(err, "nothing was changed")
+	}
 	r.Dir = r.From
-	remove, err := r.fetch(ctx)
+	remove, err := r.fetch(ctx, own.ClusterID)
 	defer remove()
 	if r.source != "" {
 		r.From = r.Dir
@@ -182,7 +186,9 @@ func (r *rewinder) prepare(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	r.result.Source = r.past.name
+	if r.result.Source = r.past.name; r.past.cluster != "" && r.past.cluster != e.ClusterID {
+		r.past.warn(fmt.Sprintf("warning: the backup is of another cluster, %s; this is cluster %s", r.past.cluster, e.ClusterID))
+	}
 	if err := r.eachPart(ctx, r.past, r.compare); err != nil {
 		return err
 	}
@@ -205,7 +211,7 @@ func (r *rewinder) prepare(ctx context.Context) (err error) {
 		r.past.warn("warning: the servers will evict other keys, and the undo command restores only the selected ones")
 	}
 	r.result.Warnings = r.past.warnings
-	return cmp.Or(masters.check(ctx, r.need()), masters.checkWritable(ctx, r.writes.total, r.deletions.total), r.checkDisks(ctx))
+	return cmp.Or(r.checkAccepted(ctx, e.Settings), masters.check(ctx, r.need()), masters.checkWritable(ctx, r.writes.total, r.deletions.total), r.checkDisks(ctx))
 }
 
 // need returns the cost of the changes when they need the most memory.

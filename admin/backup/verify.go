@@ -4,16 +4,16 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
 	"codis/admin"
+	"codis/admin/internal/bucket"
 	"codis/admin/textfile"
 	"codis/migrate/audit"
 	"codis/migrate/rdb"
@@ -94,7 +94,12 @@ func (b *contents) warnf(format string, args ...any) {
 
 // Verify checks a backup without contacting any server, and returns a line about each file.
 func Verify(ctx context.Context, c Config) ([]string, error) {
-	remove, err := c.fetch(ctx)
+	var own admin.Export
+	if bucket.IsURL(c.Dir) && c.Ask != nil {
+		text, _ := c.Ask(ctx, "CODIS.EXPORT")
+		_ = json.Unmarshal(text, &own) // without a node, no cluster is preferred
+	}
+	remove, err := c.fetch(ctx, own.ClusterID)
 	defer remove()
 	if err != nil {
 		return nil, err
@@ -115,8 +120,8 @@ func (c Config) open(ctx context.Context) (*contents, error) {
 	b := &contents{}
 	text, err := os.ReadFile(c.path(tableFile))
 	if errors.Is(err, os.ErrNotExist) {
-		if series, _ := fs.Glob(os.DirFS(c.Dir), "codis-*/"+tableFile); len(series) > 0 {
-			return nil, fmt.Errorf("%w: name one of the backups in this directory, such as %s", err, c.path(filepath.Dir(slices.Max(series))))
+		if list, _ := List(ctx, c); len(list) > 0 { // none is chosen, because other machines may have newer ones
+			return nil, fmt.Errorf("%w: %s", err, candidates(c.Dir, list))
 		}
 		return nil, fmt.Errorf("%w: the directory holds no backup, or an incomplete one", err)
 	}

@@ -1,11 +1,13 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"time"
@@ -14,6 +16,7 @@ import (
 
 	"codis/admin"
 	"codis/admin/backup"
+	"codis/admin/internal/bucket"
 	"codis/admin/internal/setup"
 	"codis/raftstore/topology"
 	"codis/router/resp"
@@ -47,14 +50,15 @@ func backupCommands() []*ucli.Command {
 	save.Flags = append([]ucli.Flag{
 		&ucli.BoolFlag{Name: "verify", Usage: "Check the existing backup in DIR offline instead of creating one"},
 		&ucli.StringFlag{Name: "at", Usage: "Save the data of `TIME` from the journal, without pausing writes: " + timeSyntax},
-		&ucli.IntFlag{Name: "keep", DefaultText: "off", Usage: "Save to a new, dated subdirectory of DIR, then delete all but this cluster's newest `N` backups there"},
+		&ucli.IntFlag{Name: "keep", DefaultText: "off", Usage: "Save to a new, dated subdirectory of DIR, then delete all but this cluster's newest `N` backups there, and the protected ones"},
 	}, flags...)
 	restore := command("restore", "Restore a backup onto a cluster without groups",
 		"If the nodes run with --servers, this creates the servers, in the backup's layout by default. For\n"+
 			"external servers, edit their addresses in DIR/cluster.json, or name new groups with --group.\n"+
 			"Changing the groups needs room for a copy of the backup in TMPDIR. Files are checked first, and key\n"+
 			"counts afterwards. A failed or interrupted restore rolls back. This process and the servers must\n"+
-			"be able to connect to each other. See codis docs backup.\n\n"+
+			"be able to connect to each other. An s3:// destination selects its newest backup, unless several\n"+
+			"clusters share it; codis backups URL lists them. See codis docs backup.\n\n"+
 			"Examples:\n  codis restore /backup/monday\n  codis restore s3://bucket/codis\n  codis restore /backup/monday --groups 6 --replicas 1", backup.Restore)
 	restore.Flags = append([]ucli.Flag{
 		&ucli.IntFlag{Name: "groups", DefaultText: "as in the backup", Usage: "Create `N` groups of managed servers"},
@@ -114,6 +118,7 @@ func (s *session) backup(dir string, do func(context.Context, backup.Config) ([]
 			return usagef("--%s cannot be combined with --group, which names external servers", flag.name)
 		}
 	}
+	s.loadBucketEnvironment(dir)
 	ctx, stop := Interruptible(s.c.Context)
 	defer stop()
 	if s.replacesTimer(ctx, c) {
@@ -144,6 +149,12 @@ func (s *session) printBackups(all admin.Backups) error {
 	table := [][]string{{"WHEN", "WHERE", "NODE", "SIZE", "VERIFIED"}}
 	for _, b := range all.Backups {
 		verified := map[string]string{"verified": "yes", "gone": "its machine is gone"}[b.State]
+		if b.State == "gone" && b.Node == "" {
+			verified = "at a former backup-endpoint"
+		}
+		if b.Protected {
+			verified += ", protected"
+		}
 		table = append(table, []string{timestamp(b.At), b.Location, string(b.Node), size(b.Bytes), verified})
 	}
 	lines := []string{"no backups are scheduled; see codis docs backup"}
@@ -159,6 +170,45 @@ func (s *session) printBackups(all admin.Backups) error {
 		return s.printLines(lines...)
 	}
 	return errors.Join(s.printTable(table), s.printLines(append([]string{""}, lines...)...))
+}
+
+// listDestination prints the backups in a directory or bucket.
+func (s *session) listDestination(location string) error {
+	if s.c.Bool("watch") {
+		return usagef("--watch cannot be combined with a directory or URL")
+	}
+	s.loadBucketEnvironment(location)
+	list, err := backup.List(s.c.Context, backup.Config{Dir: location, Ask: s.asker()})
+	switch {
+	case err != nil:
+		return err
+	case s.json:
+		text, err := json.Marshal(map[string]admin.List[backup.Listed]{"backups": list})
+		return errors.Join(err, s.printJSON(text))
+	case len(list) == 0:
+		return s.printRaw(location + " holds no complete backup")
+	}
+	table := [][]string{{"WHEN", "WHERE", "KEYS", "SIZE", "CLUSTER", "NODES"}}
+	for _, b := range list {
+		row := []string{"", b.Location, "", "", b.ClusterID, strings.Join(b.Nodes[:min(3, len(b.Nodes))], ",")}
+		if b.At != 0 {
+			row[0], row[2], row[3] = timestamp(b.At), fmt.Sprint(b.Keys), size(&b.Bytes)
+		}
+		if table = append(table, row); b.Error != "" {
+			s.progress("warning: cannot read " + b.String())
+		}
+	}
+	return s.printTable(table)
+}
+
+// loadBucketEnvironment gives this process the local node's access to object storage, if a location is there.
+func (s *session) loadBucketEnvironment(location string) {
+	if !bucket.IsURL(location) {
+		return
+	}
+	if err := bucket.LoadEnvironment(filepath.Join(filepath.Dir(cmp.Or(os.Getenv("CODIS_CONFIG"), systemConfig)), "s3.env")); err != nil {
+		s.progress("warning: " + err.Error()) // the user may have other credentials
+	}
 }
 
 // backupConfig returns the options with which to reach the nodes and the servers.

@@ -171,6 +171,9 @@ func (v *verb) command() *ucli.Command {
 // usage returns the syntax of all forms of the verb.
 func (v *verb) usage() string {
 	var forms []string
+	if hasResult[admin.Backups](v) {
+		forms = []string{"[DIR|URL]"}
+	}
 	for _, op := range v.forms {
 		forms = append(forms, strings.TrimPrefix(strings.TrimPrefix(v.grammar(op), strings.Join(v.names, " ")), " "))
 	}
@@ -299,6 +302,9 @@ func withSession(c *ucli.Context, run func(*session) error) error {
 }
 
 func (v *verb) run(s *session, args []string) error {
+	if hasResult[admin.Backups](v) && len(args) == 1 && !strings.EqualFold(args[0], "release") {
+		return s.listDestination(args[0])
+	}
 	op, command, err := v.buildCommand(s, args)
 	if err != nil {
 		return err

@@ -26,7 +26,7 @@ func rewindCommand(connection []ucli.Flag) *ucli.Command {
 			"  codis rewind --from /backup/monday --match 'user:42:*' --missing",
 		Flags: append([]ucli.Flag{
 			&ucli.GenericFlag{Name: "to", Value: new(repeated), Usage: "Restore the state of `TIME`: " + timeSyntax},
-			&ucli.GenericFlag{Name: "from", Value: new(repeated), Usage: "Restore the state in the backup or kept copy `DIR`, which may be an s3:// URL, or in the kept copy with this ID"},
+			&ucli.GenericFlag{Name: "from", Value: new(repeated), Usage: "Restore the state in the backup or kept copy `DIR`, which may be an s3:// URL, or in the kept copy with this ID; an s3:// destination selects this cluster's newest backup"},
 			&ucli.GenericFlag{Name: "match", Value: new(repeated), DefaultText: "all", Usage: "Restore only the keys that match `PATTERN`, as in SCAN"},
 			&ucli.GenericFlag{Name: "db", Value: new(repeated), DefaultText: "all", Usage: "Restore only database `N`"},
 			&ucli.BoolFlag{Name: "missing", DisableDefaultText: true, Usage: "Create the keys that are missing, and change no existing key (the default)"},
@@ -53,6 +53,7 @@ func (s *session) rewind(args []string) error {
 	if err != nil {
 		return err
 	}
+	s.loadBucketEnvironment(r.From)
 	ctx, stop := Interruptible(s.c.Context)
 	defer stop()
 	r.Nodes = func(ctx context.Context) (resp.ClientOptions, error) {

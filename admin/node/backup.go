@@ -30,17 +30,24 @@ const (
 	backupCaller = "scheduled backup"
 )
 
-// testDestination returns why this node cannot store backups at a destination, or "".
-func (n *Node) testDestination(ctx context.Context, d admin.BackupDestination) string {
+// testDestination returns warnings about a destination of a cluster's backups, or why this node cannot store any there.
+func (n *Node) testDestination(ctx context.Context, d admin.BackupDestination, cluster string) (warnings []string, problem string) {
 	if dir, _ := filepath.Abs(n.Config.Dir); strings.HasPrefix(filepath.Clean(d.To)+"/", dir+"/") {
-		return d.To + " is in the node's data directory, whose files the node may delete"
+		return nil, d.To + " is in the node's data directory, whose files the node may delete"
 	}
 	ctx, cancel := context.WithTimeout(ctx, destinationTimeout)
 	defer cancel()
-	if err := backup.CheckDestination(ctx, backup.Config{Dir: d.To, Endpoint: d.Endpoint}); err != nil {
-		return err.Error()
+	c := backup.Config{Dir: d.To, Endpoint: d.Endpoint}
+	if err := backup.CheckDestination(ctx, c); errors.Is(err, backup.ErrDeleteDenied) {
+		warnings = append(warnings, "warning: the bucket denies deletion, so backup-keep has no effect; expire old backups with a lifecycle rule")
+	} else if err != nil {
+		return nil, err.Error()
 	}
-	return ""
+	list, _ := backup.List(ctx, c) // after a timeout, it has the newest backups
+	if warning := backup.SharingWarning(list, cluster); warning != "" {
+		warnings = append(warnings, warning)
+	}
+	return warnings, ""
 }
 
 // checkDestination implements admin.Safety.CheckDestination.
@@ -49,6 +56,8 @@ func (n *Node) checkDestination(ctx context.Context, d admin.BackupDestination) 
 	for reply := range n.queryKept(ctx, keptRequest{Destination: &d}) {
 		if results[reply.Located] = nil; reply.Error != "" {
 			results[reply.Located] = errors.New(reply.Error)
+		} else if reply.Warnings != nil {
+			results[reply.Located] = reply.Warnings
 		}
 	}
 	return results
@@ -100,10 +109,8 @@ func (n *Node) takeBackup(parent context.Context, s *topology.State) {
 	}
 	cancel(nil)
 	watching.Wait()
-	done := topology.BackupDone{Location: taken.Location, Bytes: taken.Bytes, Attempt: a.ID, Deleted: taken.Deleted}
-	if !taken.Remote {
-		done.Node = a.Node
-	}
+	done := taken.Record(taken.Location, s.Format, a.Node)
+	done.Attempt = a.ID
 	result := topology.Body(done)
 	if err != nil {
 		n.log.Warn("the scheduled backup has failed", "to", a.To, "error", err)
@@ -141,7 +148,7 @@ func (n *Node) backupConfig(s *topology.State, staging string) backup.Config {
 	c.AuthOf = func(group int) topology.Credentials { return redis.TargetFor(s, group, "").Auth }
 	newer := 1
 	for _, b := range slices.Backward(s.Backups.List) {
-		if !s.Exists(b) || !b.IsIn(d.To) {
+		if !s.Exists(b) || !b.IsIn(d.To) || b.Protected() {
 			continue
 		}
 		if newer++; newer == c.Keep {

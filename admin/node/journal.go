@@ -67,6 +67,8 @@ type keptReply struct {
 	Sources []journal.Source `json:"sources,omitempty"`
 	Scratch *scratch.Status  `json:"scratch,omitempty"`
 	Error   string           `json:"error,omitempty"`
+	// Warnings is about a destination that works.
+	Warnings admin.DestinationWarnings `json:"warnings,omitempty"`
 }
 
 // startJournal opens and maintains this node's journal and kept copies.
@@ -114,7 +116,8 @@ func (n *Node) serveKept(r keptRequest) (reply keptReply) {
 	case r.Locate != nil:
 		reply.Located, reply.Sources = n.store.ID(), store.Locate(ctx, *r.Locate)
 	case r.Destination != nil:
-		return keptReply{Located: n.store.ID(), Error: n.testDestination(ctx, *r.Destination)}
+		reply.Located = n.store.ID()
+		reply.Warnings, reply.Error = n.testDestination(ctx, *r.Destination, n.store.State().ClusterID)
 	case r.Load != nil:
 		reply.Scratch = n.serveLoad(*r.Load)
 	default:

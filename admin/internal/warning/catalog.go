@@ -171,5 +171,7 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "no-backup", Meaning: "The cluster holds keys, but has no backup", Remedy: "Create and schedule a [backup](backup.md). For a cache, set `backup-max-age` to 0"},
 	{Code: "backup-overdue", Meaning: "The last backup is older than `backup-max-age`", Remedy: "Check `codis backups`, or the backup timer or CronJob"},
 	{Code: "backup-failing", Meaning: "The last scheduled backup has failed", Remedy: "Remove the cause that it names. The nodes keep trying"},
+	{Code: "backup-shrunk", Commands: true, Meaning: "A backup has less than half of the data of the previous one, which is therefore [protected](backup.md#retention)", Remedy: "If that is a mistake, [restore the keys](rewind.md#from-a-backup-or-a-kept-copy). Then run `codis backups release`"},
+	{Code: "backup-unpruned", Meaning: "Backups succeed, but old ones cannot be deleted", Remedy: "Allow deletion, or [let the bucket expire them](backup.md#retention)"},
 	{Code: "backup-local", Meaning: "All backups are on the cluster's own machines", Remedy: "Send them to [object storage](backup.md#scheduled-backups)"},
 }}}

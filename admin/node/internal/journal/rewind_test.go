@@ -1,6 +1,7 @@
 package journal_test
 
 import (
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -211,6 +212,30 @@ func TestRewindFromBackupWithExternalServers(t *testing.T) {
 	}
 	nodetest.WantExit(t, 2, "rewind from a backup with --from", "rewind", "--to", "0s", "--addr", c.addr)
 	nodetest.WantExit(t, 1, "--redis-server", "rewind", "--from", dir, "--redis-server", "/nowhere", "--addr", c.addr)
+
+	// A rewind of which the nodes would refuse a part changes nothing.
+	c.do("HSET", "hash", "field", "old")
+	large := make([]byte, 1<<20+1)
+	rand.Read(large)
+	c.do("SET", "large", string(large))
+	nodetest.WantExit(t, 0, "OK", "backup", dir+"2", "--addr", c.addr)
+	c.do("DEL", "hash", "large")
+	c.do("MSET", "user:1", "new", "created", "new")
+	rewind := []string{"rewind", "--from", dir + "2", "--exact", "--yes", "--addr", c.addr, "--user", "ann", "--password", "secret"}
+	for _, tc := range []struct{ rules, limit, want string }{
+		{"~* -@dangerous +info", "2mb", "may not run RESTORE"},
+		{"%R~* ~user:* ~hash ~large", "2mb", `may not run UNLINK "created"`},
+		{"~*", "1mb", "proto-max-bulk-len"},
+	} {
+		c.do(strings.Fields("CODIS.USER SET ann reset on >secret role:admin +@all " + tc.rules)...)
+		c.do("CODIS.CONFIG", "SET", "proto-max-bulk-len", tc.limit)
+		_, out := nodetest.RunBinary(t, rewind...)
+		nodetest.WantText(t, out, tc.want, "nothing was changed")
+		nodetest.WantGet(t, c.addr, "user:1", "new")
+	}
+	c.do("CODIS.CONFIG", "RESET", "proto-max-bulk-len")
+	c.do("CODIS.USER", "SET", "ann", "-@dangerous", "+info", "+restore")
+	nodetest.WantExit(t, 0, "keys created 2, overwritten 1, deleted 1", rewind...)
 }
 
 // TestRewindRefillsAnAlmostFullCache checks that the memory estimate is close, and that no key is evicted if it does not fit.

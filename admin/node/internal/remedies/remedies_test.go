@@ -63,6 +63,7 @@ var remedyCases = []remedyCase{
 	{"site-superseded", "permanently lost", successorLost},
 	{"slots-unassigned", "", keysWithoutSlots},
 	{"slots-unassigned", "no server has keys", halfAssigned},
+	{"backup-shrunk", "no longer needed", dataShrunk},
 	{"job-paused", "", jobPaused},
 	{"job-paused", "no longer wanted", jobPaused},
 	{"cross-slot", "needs this", crossSlotTraffic},
@@ -108,6 +109,16 @@ func external(t *testing.T, servers ...*resptest.Server) (*operator, *nodetest.C
 		})
 	}
 	return o, c
+}
+
+func dataShrunk(t *testing.T) *operator {
+	o, _ := external(t, resptest.StartRedis(t))
+	backup := []string{"backup", t.TempDir(), "--keep", "1", "--addr", o.addr}
+	nodetest.WantExit(t, 0, "OK", backup...)
+	o.admin("DEL %s", strings.Join(o.keys[50:], " "))
+	o.keys = o.keys[:50]
+	nodetest.WantExit(t, 0, "less than half", backup...)
+	return o
 }
 
 func servingNodeLost(t *testing.T) *operator {

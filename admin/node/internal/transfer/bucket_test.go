@@ -26,7 +26,7 @@ import (
 	"codis/testdata/lab/inuse"
 )
 
-const accessKey, secretKey = "codis-test", "a-secret-for-the-bucket"
+const accessKey, secretKey, region = "codis-test", "a-secret-for-the-bucket", "eu-west-1"
 
 // All processes of this package's tests get these credentials, and never ask a cloud for others.
 func init() {
@@ -51,7 +51,7 @@ func newObjectStore(t *testing.T) *objectStore {
 		resptest.Unavailable(t, "needs MinIO; run the tests with make test-all: %v", err)
 	}
 	s := &objectStore{t: t, path: path, addr: nodetest.FreeAddr(t), dir: t.TempDir(), lab: nodetest.NewLab(t)}
-	s.Client, err = minio.New(s.addr, &minio.Options{Creds: credentials.NewStaticV4(accessKey, secretKey, ""), MaxRetries: 1})
+	s.Client, err = minio.New(s.addr, &minio.Options{Creds: credentials.NewStaticV4(accessKey, secretKey, ""), MaxRetries: 1, Region: region})
 	nodetest.Must(t, err)
 	s.start(secretKey)
 	nodetest.WaitFor(t, "the bucket", func() error { return s.MakeBucket(t.Context(), "vault", minio.MakeBucketOptions{}) })
@@ -61,7 +61,7 @@ func newObjectStore(t *testing.T) *objectStore {
 func (s *objectStore) start(secret string) {
 	var err error
 	s.process, err = s.lab.Start(child.Spec{Name: "minio", Path: s.path, Args: []string{"server", "--quiet", "--address", s.addr, s.dir},
-		Env: []string{"MINIO_ROOT_USER=" + accessKey, "MINIO_ROOT_PASSWORD=" + secret, "MINIO_UPDATE=off", "MINIO_BROWSER=off", "HOME=" + s.t.TempDir()}})
+		Env: []string{"MINIO_ROOT_USER=" + accessKey, "MINIO_ROOT_PASSWORD=" + secret, "MINIO_SITE_REGION=" + region, "MINIO_UPDATE=off", "MINIO_BROWSER=off", "HOME=" + s.t.TempDir()}})
 	nodetest.Must(s.t, err)
 }
 
@@ -159,6 +159,8 @@ func TestBackupsInABucket(t *testing.T) {
 		t.Error("a scheduled backup has deleted the running upload of a command")
 	}
 
+	nodetest.AwaitWarning(t, c.Addr, "backup-shrunk", first.Location) // the large key is gone
+	c.Run("backups release")
 	nodetest.MakeLeader(t, c.Addr, c.Cluster.Nodes[2].ID)
 	nodetest.Do(t, c.Addr, "SET", "last", "write")
 	all := nextBackup(t, c.Addr)
@@ -190,6 +192,8 @@ func TestBackupsInABucket(t *testing.T) {
 	// The new machines know only the bucket.
 	fresh := nodetest.NewSite(t, 3)
 	fresh.Run("config set backup-to s3://vault/codis backup-endpoint http://" + store.addr)
+	fresh.Refuses("restore s3://vault/codis", "several clusters", all.Backups[0].Location)
+	nodetest.Must(t, store.RemoveObject(t.Context(), "vault", foreign+"cluster.json", minio.RemoveObjectOptions{}))
 	nodetest.WantText(t, fresh.Run("restore s3://vault/codis --replicas 0"), all.Backups[0].Location)
 	nodetest.WantGet(t, fresh.Nodes["n1"].Addr, "last", "write")
 }

@@ -1,0 +1,127 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"codis/admin"
+	"codis/admin/internal/bucket"
+	"codis/admin/textfile"
+	"codis/raftstore/topology"
+)
+
+// This file lists the backups at a destination, which several clusters may share, and selects one of them.
+
+// Listed describes a complete backup according to its own files, which have not been verified.
+type Listed struct {
+	// Location is a URL or a directory.
+	Location string `json:"location"`
+	// ClusterID and Nodes identify the cluster. Nodes holds addresses.
+	ClusterID string   `json:"cluster_id"`
+	Nodes     []string `json:"nodes"`
+	// At is the time of the data in Unix milliseconds, and Bytes the size of the RDB files. They and Keys are 0 without a manifest.
+	At    int64 `json:"at"`
+	Keys  int64 `json:"keys"`
+	Bytes int64 `json:"bytes"`
+	// Error is why the backup cannot be read.
+	Error string `json:"error,omitempty"`
+}
+
+// String describes the backup in one line.
+func (b Listed) String() string {
+	if b.Error != "" {
+		return fmt.Sprintf("%s (%s)", b.Location, b.Error)
+	}
+	return fmt.Sprintf("%s (%d keys, cluster %s at %s)", b.Location, b.Keys, b.ClusterID, strings.Join(b.Nodes[:min(3, len(b.Nodes))], ", "))
+}
+
+// describeBackup reads the description of a backup with a function that returns its files.
+func describeBackup(location string, read func(name string) ([]byte, error)) Listed {
+	decode := func(name string, v any) error {
+		text, err := read(name)
+		return cmp.Or(err, textfile.UnmarshalJSON(text, v))
+	}
+	var e admin.Export
+	if err := decode(tableFile, &e); err != nil {
+		return Listed{Location: location, Error: err.Error()}
+	}
+	b := Listed{Location: location, ClusterID: e.ClusterID}
+	for _, node := range e.Nodes {
+		b.Nodes = append(b.Nodes, node.Addr)
+	}
+	var m manifest
+	if decode(manifestFile, &m) == nil && !slices.Contains(m.Files, nil) {
+		for _, f := range m.Files {
+			b.At, b.Keys, b.Bytes = m.Created.UnixMilli(), b.Keys+f.Keys, b.Bytes+f.Bytes
+		}
+	}
+	return b
+}
+
+// listed describes the backup in the directory c.Dir.
+func (c Config) listed() Listed {
+	return describeBackup(c.Dir, func(name string) ([]byte, error) { return os.ReadFile(c.path(name)) })
+}
+
+// List returns the complete backups in the directory or at the URL c.Dir, by descending name, which puts the newest of a series first.
+// If c.Dir is itself a backup, it returns that one. It needs no cluster.
+func List(ctx context.Context, c Config) (list []Listed, _ error) {
+	if bucket.IsURL(c.Dir) {
+		found, err := c.findRemote(ctx)
+		return listRemote(ctx, found), cmp.Or(err, ctx.Err())
+	}
+	if _, err := os.Stat(c.path(tableFile)); err == nil {
+		return []Listed{c.listed()}, nil
+	}
+	entries, err := os.ReadDir(c.Dir)
+	for _, e := range slices.Backward(entries) {
+		b := Config{Dir: c.path(e.Name())}
+		if _, err := os.Stat(b.path(tableFile)); err == nil || errors.Is(err, os.ErrPermission) && !Began(b.Dir).IsZero() {
+			list = append(list, b.listed())
+		}
+	}
+	return list, err
+}
+
+// SharingWarning returns a warning if the list has a backup of another cluster than the given one, and otherwise "".
+func SharingWarning(list []Listed, cluster string) string {
+	for _, b := range list {
+		if b.ClusterID != cluster && b.ClusterID != "" {
+			return fmt.Sprintf("warning: the destination has backups of another cluster, such as %s; a restore must then name its backup, so give each cluster its own destination", b)
+		}
+	}
+	return ""
+}
+
+// choose returns the index of the newest backup of a cluster or, if that has none, of the only cluster in the list. It does not pass over
+// an unreadable backup, which may be the wanted one.
+func choose(list []Listed, cluster string) (int, bool) {
+	if at := slices.IndexFunc(list, func(b Listed) bool { return b.ClusterID == cluster || b.Error != "" }); at >= 0 && cluster != "" && list[at].Error == "" {
+		return at, true
+	}
+	return 0, !slices.ContainsFunc(list, func(b Listed) bool { return b.ClusterID != list[0].ClusterID })
+}
+
+// candidates asks for one of the backups at a destination, and lists the newest of each cluster.
+func candidates(destination string, list []Listed) string {
+	var newest []string
+	seen := map[string]bool{}
+	for _, b := range list {
+		if !seen[b.ClusterID] {
+			newest, seen[b.ClusterID] = append(newest, b.String()), true
+		}
+	}
+	return fmt.Sprintf("name one of the backups, such as %s; to list all, run: codis backups %s", strings.Join(newest, " or "), destination)
+}
+
+// hasShrunk reports whether more than half of the keys or bytes have disappeared between two backups.
+func hasShrunk(before, after topology.BackupSize) bool {
+	return 2*after.Keys < before.Keys || 2*after.Bytes < before.Bytes
+}
+
+func (b Listed) size() topology.BackupSize { return topology.BackupSize{Keys: b.Keys, Bytes: b.Bytes} }
