@@ -58,7 +58,7 @@ func LoadEnvironment(path string) error {
 	return err
 }
 
-// chain is minio-go's chain of credential providers, which by itself drops their errors and continues anonymously.
+// chain wraps minio-go's chain of credential providers, which drops their errors and continues anonymously.
 type chain struct {
 	credentials.Chain
 	anonymous atomic.Bool
@@ -118,7 +118,7 @@ func checkConfigured() error {
 		return nil
 	}
 	cause := fmt.Sprintf("profile %s has no aws_access_key_id", cmp.Or(os.Getenv("AWS_PROFILE"), "default"))
-	if err != nil { // a syntax error goes on to quote the line, which may hold a secret
+	if err != nil { // a syntax error also quotes the line, which may hold a secret
 		cause, _, _ = strings.Cut(err.Error(), ":")
 		cause, _, _ = strings.Cut(cause, " from ")
 	}
