@@ -68,14 +68,15 @@ func (o *Ops) prefixes(ctx context.Context, _ Caller, r prefixesRequest) (m Memo
 	for i, u := range usages {
 		if errs[i] != nil {
 			m.Notes = append(m.Notes, fmt.Sprintf("group %d is missing: %s", ids[i], warning.Reason(errs[i])))
+			usages[i] = keyspace.Usage{}
 			continue
 		}
 		if missesKeys(u, health[state.Groups[ids[i]].Master].Dataset) {
 			m.Notes = append(m.Notes, fmt.Sprintf("the sample may have missed large keys of group %d; CODIS.BIGKEYS measures every key", ids[i]))
 		}
-		m.Prefixes, m.Keys, m.Bytes, m.Scanned = append(m.Prefixes, u.Prefixes...), m.Keys+u.Keys, m.Bytes+u.Bytes, m.Scanned+min(u.Scanned, u.Keys)
+		m.Keys, m.Bytes, m.Scanned = m.Keys+u.Keys, m.Bytes+u.Bytes, m.Scanned+min(u.Scanned, u.Keys)
 	}
-	m.Prefixes = keyspace.SumPrefixes(m.Prefixes)
+	m.Prefixes = keyspace.MergePrefixes(usages...)
 	m.Prefixes = m.Prefixes[:min(len(m.Prefixes), count)]
 	return m, nil
 }

@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
 
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
@@ -18,12 +17,16 @@ import (
 )
 
 const (
-	// maxPrefixes is the number of prefixes that are told apart in a database. Further ones count as the empty prefix.
+	// maxPrefixes is the number of prefixes that are told apart in a database. The smallest ones beyond it count as wider prefixes.
 	maxPrefixes = 4096
 	// minMeasured is the number of keys of each prefix that are measured even beyond Survey.MaxKeys.
 	minMeasured = 1000
 	// minOutliers is the number of unusually large keys that a prefix must have for them to count as typical, and to be extrapolated.
 	minOutliers = 4
+	// minFamily is the number of keys below which a prefix probably contains the name of one object, as in "user:alice:".
+	minFamily = 3
+	// precision multiplies the estimates until they are merged. Rounding thousands of single keys from 1.4 to 1 would distort their sum.
+	precision = 100
 )
 
 // Prefix is the estimated size of the keys that share a prefix.
@@ -58,6 +61,34 @@ type Usage struct {
 	Load
 	// Prefixes is sorted by size, largest first.
 	Prefixes []Prefix
+	// narrow is the input of MergePrefixes, multiplied by precision.
+	narrow []Prefix
+}
+
+// MergePrefixes returns the prefixes of several servers, largest first. A prefix is merged into a wider one unless it has 10% of all
+// bytes, or minFamily keys and 1% of all bytes or keys. Only the sums decide, or a prefix would be listed with a part of its size.
+func MergePrefixes(usages ...Usage) (list []Prefix) {
+	var total Prefix
+	byLength, longest := map[int][]Prefix{}, 0
+	for _, u := range usages {
+		for _, p := range u.narrow {
+			total.add(p, 1)
+			byLength[len(p.Prefix)], longest = append(byLength[len(p.Prefix)], p), max(longest, len(p.Prefix))
+		}
+	}
+	for length := longest; length >= 0; length-- {
+		for _, p := range SumPrefixes(byLength[length]) {
+			notable := 10*p.Bytes >= total.Bytes || p.Keys >= minFamily*precision && (100*p.Bytes >= total.Bytes || 100*p.Keys >= total.Keys)
+			if wider := affinity.WiderPrefix(p.Prefix); notable || wider == "" {
+				list = append(list, Prefix{Prefix: p.Prefix})
+				list[len(list)-1].add(p, 1.0/precision)
+			} else {
+				p.Prefix = wider
+				byLength[len(wider)] = append(byLength[len(wider)], p)
+			}
+		}
+	}
+	return SumPrefixes(list)
 }
 
 // MeasurePrefixes is like Measure, but counts by prefix. Scanning names is much cheaper than querying sizes, so the scan continues beyond
@@ -80,7 +111,7 @@ func MeasurePrefixes(ctx context.Context, s Survey) (Usage, error) {
 		left += keys
 	}
 	for _, db := range slices.Sorted(maps.Keys(sizes)) {
-		scan := prefixScan{Survey: s, usage: &u, c: c, db: db, tallies: map[string]*tally{"": {}}}
+		scan := prefixScan{Survey: s, usage: &u, c: c, db: db, tallies: map[string]*tally{}}
 		if !s.Until.IsZero() { // each database gets its share of the time
 			scan.Until = time.Now().Add(time.Duration(float64(time.Until(s.Until)) * float64(sizes[db]) / float64(max(left, 1))))
 		}
@@ -89,7 +120,7 @@ func MeasurePrefixes(ctx context.Context, s Survey) (Usage, error) {
 		}
 		left -= sizes[db]
 	}
-	u.Prefixes = SumPrefixes(u.Prefixes)
+	u.Prefixes = MergePrefixes(u)
 	for _, p := range u.Prefixes {
 		u.Keys, u.Bytes = u.Keys+p.Keys, u.Bytes+p.Bytes
 	}
@@ -101,6 +132,8 @@ func MeasurePrefixes(ctx context.Context, s Survey) (Usage, error) {
 type tally struct {
 	ordinary, outliers Prefix
 	unmeasured         int64
+	// folded holds further keys, which are extrapolated but say nothing about the size of the unmeasured ones.
+	folded Prefix
 }
 
 // estimate extrapolates to a database that has scale times the scanned keys.
@@ -110,6 +143,7 @@ func (t tally) estimate(scale float64) Prefix {
 		t.outliers = Prefix{}
 	}
 	t.outliers.add(t.ordinary, scale*float64(t.ordinary.Keys+t.unmeasured)/float64(max(t.ordinary.Keys, 1)))
+	t.outliers.add(t.folded, scale)
 	return t.outliers
 }
 
@@ -121,8 +155,6 @@ type prefixScan struct {
 	db      int
 	scanned int64
 	tallies map[string]*tally
-	// longest is the length of the longest prefix in tallies.
-	longest int
 	// slotBytes excludes outliers.
 	slotBytes [topology.SlotCount]int64
 }
@@ -143,12 +175,7 @@ func (s *prefixScan) run(ctx context.Context, keys int64) error {
 	}
 	u, scale := s.usage, float64(s.scanned+skipped)/float64(max(s.scanned, 1))
 	u.Scanned, u.Total = u.Scanned+s.scanned, u.Total+s.scanned+skipped
-	for name, t := range s.tallies {
-		if p := t.estimate(scale); p.Keys > 0 {
-			p.Prefix = name
-			u.Prefixes = append(u.Prefixes, p)
-		}
-	}
+	u.narrow = append(u.narrow, s.estimates(scale)...)
 	for slot, bytes := range s.slotBytes {
 		if bytes > 0 {
 			sample(u.Slots).add(slot, topology.SlotLoad{Bytes: int64(float64(bytes) * scale)})
@@ -157,54 +184,92 @@ func (s *prefixScan) run(ctx context.Context, keys int64) error {
 	return nil
 }
 
-// talliesOf returns the tally of each key. It prefers a prefix that already has a tally, because affinity.Prefixes may choose different
-// prefixes for similar keys on different pages.
-func (s *prefixScan) talliesOf(keys []Key) []*tally {
-	tallies := make([]*tally, len(keys))
-	var unknown []string
-	var at []int
-	for i, key := range keys {
-		if tallies[i] = s.knownTally(key.Name); tallies[i] == nil {
-			unknown, at = append(unknown, string(key.Name)), append(at, i)
+// estimates extrapolates all tallies, in units of 1/precision.
+func (s *prefixScan) estimates(scale float64) (list []Prefix) {
+	s.foldSmallest()
+	s.foldScatteredOutliers()
+	for name, t := range s.tallies {
+		p := t.estimate(scale * precision)
+		if t.outliers.Keys < minOutliers { // estimate has counted them once
+			p.add(t.outliers, precision-1)
+		}
+		if p.Prefix = name; p.Keys > 0 {
+			list = append(list, p)
 		}
 	}
-	for i, prefix := range affinity.Prefixes(unknown) {
-		if s.tallies[prefix] == nil && len(s.tallies) < maxPrefixes {
-			s.tallies[strings.Clone(prefix)], s.longest = new(tally), max(s.longest, len(prefix))
-		}
-		tallies[at[i]] = cmp.Or(s.tallies[prefix], s.tallies[""])
-	}
-	return tallies
+	return list
 }
 
-// knownTally returns the tally of the longest known prefix of a key that ends with a separator, or nil.
-func (s *prefixScan) knownTally(key []byte) *tally {
-	for end := min(len(key), s.longest); end > 1; end-- {
-		if unicode.IsPunct(rune(key[end-1])) {
-			if t := s.tallies[string(key[:end])]; t != nil {
-				return t
+func (s *prefixScan) tallyOf(prefix string) *tally {
+	t := s.tallies[prefix]
+	if t == nil {
+		t = new(tally)
+		s.tallies[strings.Clone(prefix)] = t
+	}
+	return t
+}
+
+// foldSmallest adds the tallies with the fewest bytes to those of wider prefixes, until maxPrefixes remain.
+func (s *prefixScan) foldSmallest() {
+	for len(s.tallies) > maxPrefixes {
+		var sizes []Prefix
+		for name, t := range s.tallies {
+			if name != "" {
+				sizes = append(sizes, Prefix{Prefix: name, Bytes: t.estimate(1).Bytes})
+			}
+		}
+		slices.SortFunc(sizes, func(a, b Prefix) int { return cmp.Compare(a.Bytes, b.Bytes) })
+		for _, p := range sizes[:len(s.tallies)-maxPrefixes] {
+			if size := s.tallies[p.Prefix].estimate(1); size.Bytes == p.Bytes { // otherwise it has just grown, and is ranked again
+				s.tallyOf(affinity.WiderPrefix(p.Prefix)).folded.add(size, 1)
+				delete(s.tallies, p.Prefix)
 			}
 		}
 	}
-	return nil
+}
+
+// foldScatteredOutliers has large keys extrapolated that are common under their first word, although each has its own prefix.
+func (s *prefixScan) foldScatteredOutliers() {
+	byWord := map[string][]*tally{}
+	for name, t := range s.tallies {
+		if t.outliers.Keys > 0 && t.ordinary.Keys < minMeasured {
+			for affinity.WiderPrefix(name) != "" {
+				name = affinity.WiderPrefix(name)
+			}
+			byWord[name] = append(byWord[name], t)
+		}
+	}
+	for _, tallies := range byWord {
+		if len(tallies) < minOutliers {
+			continue
+		}
+		for _, t := range tallies {
+			t.folded.add(t.outliers, 1)
+			t.outliers = Prefix{}
+		}
+	}
 }
 
 // add counts one page.
 func (s *prefixScan) add(ctx context.Context, p Page) error {
 	var commands [][]string
 	var measured []int
-	tallies := s.talliesOf(p.Keys)
+	if len(s.tallies) > 2*maxPrefixes {
+		s.foldSmallest()
+	}
+	tallies := make([]*tally, len(p.Keys))
 	for i := range p.Keys {
 		key := &p.Keys[i]
 		if key.Slot = s.Placement.Slot(s.db, key.Name); !s.Owns(key.Slot) {
 			continue
 		}
+		name := string(key.Name)
+		tallies[i] = s.tallyOf(affinity.NarrowestPrefix(name))
 		if t := tallies[i]; s.MaxKeys > 0 && s.scanned >= s.MaxKeys && t.ordinary.Keys >= minMeasured {
 			t.unmeasured++
 			s.slotBytes[key.Slot] += t.ordinary.Bytes / t.ordinary.Keys
 			continue
 		}
-		name := string(key.Name)
 		commands, measured = append(commands, []string{"MEMORY", "USAGE", name}, []string{"PTTL", name}), append(measured, i)
 	}
 	s.scanned += int64(len(p.Keys) + len(p.Reserved))

@@ -12,13 +12,13 @@ import (
 func Prefixes(sample []string) []string {
 	prefixes, counts := make([]string, len(sample)), map[string]int{}
 	for i, key := range sample {
-		prefixes[i] = narrowestPrefix(key)
+		prefixes[i] = NarrowestPrefix(key)
 		for p := prefixes[i]; p != ""; p = parent(p) {
 			counts[p]++
 		}
 	}
 	for i, p := range prefixes {
-		for counts[p] < max(3, len(sample)/100) && strings.ContainsFunc(parent(p), unicode.IsLetter) {
+		for counts[p] < max(3, len(sample)/100) && WiderPrefix(p) != "" {
 			p = parent(p)
 		}
 		prefixes[i] = p
@@ -26,8 +26,16 @@ func Prefixes(sample []string) []string {
 	return prefixes
 }
 
-// narrowestPrefix truncates a key before its first ID, or else before its last segment.
-func narrowestPrefix(key string) string {
+// WiderPrefix returns the next shorter prefix that a report may list, or "" if prefix is a key's first word.
+func WiderPrefix(prefix string) string {
+	if p := parent(prefix); strings.ContainsFunc(p, unicode.IsLetter) {
+		return p
+	}
+	return ""
+}
+
+// NarrowestPrefix truncates a key before its first ID, or else before its last segment.
+func NarrowestPrefix(key string) string {
 	key = key[:min(len(key), maxPrefixBytes)]
 	if end := strings.IndexFunc(key, func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) }); end >= 0 {
 		key = key[:end]
