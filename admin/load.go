@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 
 	"codis/admin/internal/operation"
@@ -76,9 +77,16 @@ func slotUse(s *topology.State, u router.Usage) (list []SlotUse) {
 // minBalancedRate is the number of requests per second and group below which the samples are too few to plan a rebalance.
 const minBalancedRate = 500
 
-// busySlot is the multiple of the average slot's request rate above which a slot is busy. A rebalance uses the measured rate only for busy
-// slots, and treats a group's other slots as equal: their differences are mostly sampling error, and would fragment the slot ranges.
-const busySlot = 5
+// sampleWeight is the number of requests per minute that one sample stands for. The nodes sample one request in 64, and their decaying
+// counts are at least as precise as the samples of 10 seconds.
+const sampleWeight = 64 * 60 / 10
+
+// samplingError returns three standard deviations of a load that was measured in requests per minute.
+func samplingError(load float64) float64 { return 3 * math.Sqrt(load*sampleWeight) }
+
+// busyAbove returns the load above which a slot is busy, given that of all slots: five times the average, and more samples than a slot gets
+// by chance. A rebalance treats a group's other slots as equal: their differences are mostly sampling error, and would fragment the slot ranges.
+func busyAbove(total float64) int64 { return int64(5*total/topology.SlotCount) + 8*sampleWeight }
 
 // measureRequests returns each slot's requests per minute, as the input of a rebalance by load.
 func (o *Ops) measureRequests(ctx context.Context, s *topology.State) (loads map[int]topology.GroupLoad, checks []migrate.Check, _ error) {
@@ -87,26 +95,51 @@ func (o *Ops) measureRequests(ctx context.Context, s *topology.State) (loads map
 		return nil, nil, operation.Refuse(topology.CodeBadArg, "run it while the cluster is under load",
 			"a rebalance by load needs at least %d requests per second, but the cluster gets about %.0f", least, u.Keyed)
 	}
+	share := 60 * u.Keyed / float64(len(s.Groups))
+	checks = []migrate.Check{{Name: "load", Result: migrate.ResultOK,
+		Text: fmt.Sprintf("the loads are estimated from samples; differences below %.0f%% of a group's share are ignored", math.Ceil(100*samplingError(share)/share))}}
 	loads = map[int]topology.GroupLoad{}
 	for id := range s.Groups {
 		loads[id] = topology.GroupLoad{Slots: map[int]topology.SlotLoad{}}
 	}
+	busy := map[int][]SlotUse{}
 	for _, one := range slotUse(s, u) {
 		if load, owned := loads[one.Group]; owned {
 			load.Keys += int64(60 * one.PerSecond)
-			if loads[one.Group] = load; one.PerSecond > busySlot*u.Keyed/topology.SlotCount {
-				load.Slots[one.Slot] = topology.SlotLoad{Keys: int64(60 * one.PerSecond)}
+			if loads[one.Group] = load; int64(60*one.PerSecond) > busyAbove(60*u.Keyed) {
+				busy[one.Group] = append(busy[one.Group], one)
 			}
 		}
-		if one.PerSecond > u.Keyed/float64(len(s.Groups)) {
+		if 60*one.PerSecond > share+samplingError(share) {
 			checks = append(checks, migrate.Check{From: one.Group, Name: "load", Result: migrate.ResultWarn,
 				Text: fmt.Sprintf("slot %d alone has %.0f%% of the requests, and a slot cannot be split; CODIS.TOP shows who sends them", one.Slot, 100*one.PerSecond/u.Keyed)})
 		}
 	}
 	for id, load := range loads {
+		levelBusy(busy[id], load)
 		spreadRest(s, id, load)
 	}
 	return loads, checks, nil
+}
+
+// levelBusy enters a group's busy slots, sorted by rate, into load.Slots. Slots that differ only by sampling error get their mean, so that
+// chance does not decide which of them migrate.
+func levelBusy(slots []SlotUse, load topology.GroupLoad) {
+	mean, widest := 0.0, 1
+	gap := func(i int) float64 { return math.Sqrt(slots[i-1].PerSecond) - math.Sqrt(slots[i].PerSecond) } // in proportion to the error
+	for i, one := range slots {
+		if mean += 60 * one.PerSecond / float64(len(slots)); i > 0 && gap(i) > gap(widest) {
+			widest = i
+		}
+	}
+	if slices.ContainsFunc(slots, func(one SlotUse) bool { return math.Abs(60*one.PerSecond-mean) > samplingError(mean) }) {
+		levelBusy(slots[:widest], load)
+		levelBusy(slots[widest:], load)
+		return
+	}
+	for _, one := range slots {
+		load.Slots[one.Slot] = topology.SlotLoad{Keys: int64(mean)}
+	}
 }
 
 // spreadRest completes load.Slots. It divides the load that the existing entries do not account for equally among the group's other slots.
@@ -124,29 +157,62 @@ func spreadRest(s *topology.State, group int, load topology.GroupLoad) {
 	}
 }
 
-// worthwhileMoves chooses between no moves, moving only busy slots, and the full plan. It prefers a larger plan only if that lowers the
-// busiest group's load by at least 5%. A smaller gain could be sampling error, and may require migrating most of a group's keys.
+// worthwhileMoves chooses between no moves, moving only busy slots, and the full plan, which may migrate most of a group's keys. It prefers
+// a larger plan only if that reduces the imbalance by more than the sampling error and, without weights, the highest load by at least 5%.
 func worthwhileMoves(s *topology.State, in topology.RebalanceInput, full []topology.SlotMove) (chosen []topology.SlotMove) {
-	var total int64
+	var total float64
 	for _, load := range in.Load {
-		total += load.Keys
+		total += float64(load.Keys)
 	}
-	busy := topology.RebalanceInput{By: in.By, Load: map[int]topology.GroupLoad{}}
+	busy := topology.RebalanceInput{By: in.By, Weights: in.Weights, Load: map[int]topology.GroupLoad{}}
 	for id, load := range in.Load {
 		busy.Load[id] = topology.GroupLoad{Slots: maps.Clone(load.Slots)}
-		maps.DeleteFunc(busy.Load[id].Slots, func(_ int, one topology.SlotLoad) bool { return one.Keys <= busySlot*total/topology.SlotCount })
+		maps.DeleteFunc(busy.Load[id].Slots, func(_ int, one topology.SlotLoad) bool { return one.Keys <= busyAbove(total) })
 	}
-	few, _ := topology.PlanRebalance(s, busy) // the full plan has passed the same checks
-	highest := func(moves []topology.SlotMove) (load int64) {
-		for _, share := range sharesOf(s, moves, in) {
-			load = max(load, *share.LoadThen)
+	// An exact plan leaves a slot in place that seems slightly too busy for its target, and a tolerant plan may stop early.
+	exact, _ := topology.PlanRebalance(s, busy) // the full plan has passed the same checks
+	busy.Tolerance = int64(samplingError(total / float64(len(in.Load))))
+	few, _ := topology.PlanRebalance(s, busy)
+	if outcomeOf(s, in, exact).imbalance <= outcomeOf(s, in, few).imbalance {
+		few = exact
+	}
+	for id, weight := range in.Weights {
+		if weight == 0 && slices.ContainsFunc(few, func(m topology.SlotMove) bool { return m.From == id }) { // even an idle group is drained
+			chosen = few
 		}
-		return load
 	}
 	for _, moves := range [][]topology.SlotMove{few, full} {
-		if highest(moves)*100 <= highest(chosen)*95 {
+		before, after := outcomeOf(s, in, chosen), outcomeOf(s, in, moves)
+		if after.imbalance < before.imbalance-1 && (len(in.Weights) > 0 || after.highest <= 0.95*before.highest) {
 			chosen = moves
 		}
 	}
 	return chosen
+}
+
+// outcome describes the groups' loads after a plan.
+type outcome struct {
+	highest float64
+	// imbalance is the largest difference between a group's load and its share, in multiples of the sampling error.
+	imbalance float64
+}
+
+func outcomeOf(s *topology.State, in topology.RebalanceInput, moves []topology.SlotMove) (o outcome) {
+	weightOf := func(g Share) float64 {
+		if weight, set := in.Weights[int(g.ID)]; set {
+			return float64(weight)
+		}
+		return 1
+	}
+	var total, weights float64
+	groups := sharesOf(s, moves, in)
+	for _, g := range groups {
+		total, weights = total+float64(*g.LoadThen), weights+weightOf(g)
+	}
+	for _, g := range groups {
+		if load, share := float64(*g.LoadThen), total*weightOf(g)/weights; share > 0 {
+			o = outcome{max(o.highest, load), max(o.imbalance, math.Abs(load-share)/samplingError(share))}
+		}
+	}
+	return o
 }

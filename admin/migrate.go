@@ -31,7 +31,8 @@ func migrateOperations() []Operation {
 		Name: "CODIS.REBALANCE", HTTP: "rebalance POST /rebalance", Takes: TakesKeys, AwaitsRules: true, Do: operation.Change((*Ops).rebalance),
 		Help: "Rebalance slots across groups",
 		About: "Migrates as few slots as possible, and none if the cluster is balanced. Each group's share is\n" +
-			"proportional to its weight (default 1). Weight 0 drains a group.",
+			"proportional to its weight (default 1). Weight 0 drains a group. A rebalance by load ignores\n" +
+			"differences below the sampling error.",
 		Examples: []string{"codis rebalance --dry-run", "codis rebalance --by memory", "codis rebalance --weight 3=0   (empties group 3)"},
 	}}
 }
@@ -227,7 +228,7 @@ func (o *Ops) rebalance(ctx context.Context, who Caller, r Rebalance) (Moved, er
 	if err != nil {
 		return Moved{}, err
 	}
-	if in.By == topology.ByLoad && len(r.Weights) == 0 {
+	if in.By == topology.ByLoad {
 		moves = worthwhileMoves(state, in, moves)
 	}
 	for _, id := range sortedKeys(r.Weights) {

@@ -245,6 +245,9 @@ func (s *session) printJobMade(m *admin.JobMade) error {
 
 // printMoved prints the new job, or the plan of a dry run. by is the quantity being balanced: slots, keys or memory.
 func (s *session) printMoved(m admin.Moved, by string) error {
+	if m.Plan != nil && m.Slots == 0 && by == "load" { // the checks say which differences were ignored
+		return errors.Join(s.printTable(checkTable(m.Checks)), s.printLines(""), s.printJobMade(&admin.JobMade{}))
+	}
 	if m.Plan == nil || m.Slots == 0 {
 		return s.printJobMade(cmp.Or(m.JobMade, &admin.JobMade{}))
 	}

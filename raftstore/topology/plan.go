@@ -148,6 +148,8 @@ type RebalanceInput struct {
 	Weights map[int]int
 	// Load is keyed by group ID. All modes but BySlots require an entry for every group that owns slots.
 	Load map[int]GroupLoad
+	// Tolerance is the uncertainty of a group's load. A group that is this close to its share counts as balanced.
+	Tolerance int64
 }
 
 // GroupLoad is the amount of data in a group.

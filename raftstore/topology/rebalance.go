@@ -16,6 +16,10 @@ type rebalance struct {
 	fixed [SlotCount]bool
 	// load is each slot's number of keys or bytes.
 	load [SlotCount]float64
+	// tolerance is RebalanceInput.Tolerance.
+	tolerance float64
+	// requests is set if load counts requests. A slot without load may then hold any amount of data.
+	requests bool
 }
 
 func newRebalance(s *State, weights map[int]int) (*rebalance, error) {

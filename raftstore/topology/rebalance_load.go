@@ -35,6 +35,7 @@ func (r *rebalance) setLoads(s *State, in RebalanceInput) error {
 			r.load[i] = max(0, pick(load.Keys, load.Bytes)-known) / float64(len(others))
 		}
 	}
+	r.tolerance, r.requests = float64(in.Tolerance), in.By == ByLoad
 	if in.By == ByMemory {
 		r.keepHeavySlots()
 	}
@@ -79,7 +80,7 @@ type balance struct {
 	slots []int
 }
 
-// byLoad gives each group its share of the load, to within one average slot or 1%, whichever is larger. It minimizes the load
+// byLoad gives each group its share of the load, to within one average slot, 1% or r.tolerance, whichever is largest. It minimizes the load
 // migrated and prefers few ranges. A group may miss this tolerance if its heavy slots fit nowhere.
 func (r *rebalance) byLoad() {
 	b := r.newBalance()
@@ -121,7 +122,7 @@ func (r *rebalance) newBalance() *balance {
 	for g, w := range r.weights {
 		share := total * float64(w) / float64(weights)
 		b.over[g] -= share
-		b.slack[g] = max(total/float64(max(slots, 1)), share/100)
+		b.slack[g] = max(total/float64(max(slots, 1)), share/100, r.tolerance)
 	}
 	b.epsilon = total * 1e-9
 	return b

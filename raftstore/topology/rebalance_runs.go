@@ -116,7 +116,7 @@ func (b *balance) highest(g int, amount float64) []int {
 		case b.weights[g] == 0:
 			slots = append(slots, i)
 		case load == 0:
-			if len(slots) > 0 {
+			if len(slots) > 0 && !b.requests {
 				empty = append(empty, i)
 			}
 		case load/2 <= amount:
