@@ -126,7 +126,7 @@ type Totals struct {
 	Clients         *float64        `json:"clients" doc:"Client connections"`
 	MemoryBytes     *float64        `json:"memory_bytes" doc:"Resident memory of the nodes"`
 	Keys            *int64          `json:"keys" doc:"Total keys on all masters"`
-	Data            *int64          `json:"data_bytes" doc:"Total memory used by all masters"`
+	Data            *int64          `json:"data_bytes" doc:"Total memory used by all masters, including buffers and overhead"`
 	Errors          List[ErrorRate] `json:"errors" doc:"Error replies by code, most frequent first"`
 }
 

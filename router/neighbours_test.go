@@ -208,7 +208,7 @@ func TestRequestLimitSlowsOnlyItsUser(t *testing.T) {
 		t.Errorf("%d requests in %s", done, took)
 	}
 	for _, user := range r.Usage(t.Context()).Users() {
-		if (user.Throttled > 0) != (user.User == "default") {
+		if (user.Throttled > 0) != (user.User == "default") || (user.Limit == "user-max-requests") != (user.Throttled > 0) {
 			t.Errorf("usage: %+v", user)
 		}
 	}
@@ -241,6 +241,10 @@ func TestConnectionLimitMakesTheNextOneWait(t *testing.T) {
 	second := dialWire(t, r)
 	second.send(repeated(1, "INCR", "n"))
 	awaitThrottled(func(*session) {})
+	resptest.WaitFor(t, "the usage to name the limit", func() bool {
+		users := r.Usage(t.Context()).Users()
+		return len(users) == 1 && users[0].Limit == "user-max-connections"
+	})
 	first.wantReply(":2\r\n", "INCR", "n")
 	first.wantReply("+OK\r\n", "AUTH", "admin", "root") // it no longer counts for default
 	second.wantNext(":3\r\n")

@@ -136,6 +136,9 @@ func (l *loop) serveQuotas() {
 			}
 			s.quota.credit = (granted + len(line) - 1 - i) / len(line)
 			s.used.ThrottledNanos += l.now - s.quota.pausedAt
+			if user == nil {
+				s.used.SeatNanos += l.now - s.quota.pausedAt
+			}
 			s.quota.pausedAt, s.active = l.now, l.now
 			gotSeat := user == nil && s.quota.seated
 			unlimited := !s.quota.checked

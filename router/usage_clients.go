@@ -19,11 +19,30 @@ type ClientUse struct {
 	BytesOut      float64 `json:"bytes_out_per_second"`
 	ServerPercent float64 `json:"server_percent" doc:"estimated server time, in percent of one server"`
 	Throttled     float64 `json:"throttled" doc:"mean number of connections that waited for user-max-requests or user-max-connections"`
+	Limit         string  `json:"limit" doc:"the setting that they waited for, or both settings; empty if only nodes of version 1.0 report waiting"`
+}
+
+const bothLimits = "user-max-requests and user-max-connections"
+
+// limitOf returns the value of ClientUse.Limit.
+func limitOf(u stats.Use) string {
+	switch {
+	case u.ThrottledNanos == 0:
+		return ""
+	case u.SeatNanos == 0:
+		return "user-max-requests"
+	case u.SeatNanos == u.ThrottledNanos:
+		return "user-max-connections"
+	}
+	return bothLimits
 }
 
 func (a ClientUse) plus(b ClientUse) ClientUse {
 	a.Connections, a.PerSecond, a.BytesIn, a.BytesOut = a.Connections+b.Connections, a.PerSecond+b.PerSecond, a.BytesIn+b.BytesIn, a.BytesOut+b.BytesOut
 	a.ServerPercent, a.Throttled = a.ServerPercent+b.ServerPercent, a.Throttled+b.Throttled
+	if a.Limit = cmp.Or(a.Limit, b.Limit); b.Limit != "" && b.Limit != a.Limit {
+		a.Limit = bothLimits
+	}
 	return a
 }
 
@@ -94,7 +113,7 @@ func (l *loop) clientUse() (list []ClientUse) {
 	for who, u := range use {
 		rate := func(n int64) float64 { return float64(n) / over.Seconds() }
 		list = append(list, ClientUse{User: who.User, Client: who.Name, Connections: connections[who], PerSecond: rate(u.Requests), BytesIn: rate(u.BytesIn),
-			BytesOut: rate(u.BytesOut), ServerPercent: 100 * rate(u.ServerNanos) / float64(time.Second), Throttled: rate(u.ThrottledNanos) / float64(time.Second)})
+			BytesOut: rate(u.BytesOut), ServerPercent: 100 * rate(u.ServerNanos) / float64(time.Second), Throttled: rate(u.ThrottledNanos) / float64(time.Second), Limit: limitOf(u)})
 	}
 	return list
 }

@@ -16,7 +16,8 @@ func (s *session) printPrefixes(m admin.MemoryByPrefix) error {
 	for _, p := range m.Prefixes {
 		table = append(table, []string{bytesize.Format(p.Bytes), percent(p.Bytes, m.Bytes), fmt.Sprint(p.Keys), percent(p.NoTTLBytes, p.Bytes), printable(cmp.Or(p.Prefix, "(other)"))})
 	}
-	lines := []string{"", fmt.Sprintf("%s in %d keys, of which %d were scanned", bytesize.Format(m.Bytes), m.Keys, m.Scanned)}
+	lines := []string{"", fmt.Sprintf("%s in %d keys, of which %d were scanned", bytesize.Format(m.Bytes), m.Keys, m.Scanned),
+		"sizes count keys and values, without the servers' buffers and overhead"}
 	for _, note := range m.Notes {
 		lines = append(lines, toCLISyntax(note))
 	}

@@ -76,18 +76,22 @@ func (s *session) printTop(t admin.Top) error {
 	return errors.Join(s.printTables(loadTables(t.Load)...), s.printLines(""), s.printPrefixes(t.Memory))
 }
 
-// loadTables returns the tables of blockers, users, clients, prefixes and slots.
+// loadTables returns the tables of blockers, users, limits, clients, prefixes and slots.
 func loadTables(l admin.Load) [][][]string {
 	figures := []string{"CONNS", "OPS/S", "IN/S", "OUT/S", "SERVER TIME", "LIMITED"}
 	row := func(c router.ClientUse, names ...string) []string {
 		limited := "no"
 		if c.Throttled > 0 {
-			limited = rate(c.Throttled) + " waiting"
+			limited = "yes"
 		}
 		return append(names, fmt.Sprint(c.Connections), rate(c.PerSecond), size(new(int64(c.BytesIn))), size(new(int64(c.BytesOut))), fmt.Sprintf("%.1f%%", c.ServerPercent), limited)
 	}
 	users, clients := [][]string{append([]string{"USER"}, figures...)}, [][]string{append([]string{"NAME OR HOST", "USER"}, figures...)}
+	limits := [][]string{{"USER", "AVG CONNS WAITING", "LIMITED BY"}}
 	for i, c := range l.Users {
+		if c.Throttled > 0 {
+			limits = append(limits, []string{printable(c.User), rate(c.Throttled), cmp.Or(c.Limit, "user-max-requests or user-max-connections")})
+		}
 		if i < topRows || c.Throttled > 0 {
 			users = append(users, row(c, printable(c.User)))
 		}
@@ -107,7 +111,7 @@ func loadTables(l admin.Load) [][][]string {
 	for _, slot := range first(l.Slots, topRows) {
 		slots = append(slots, []string{rate(slot.PerSecond), share(slot.PerSecond), fmt.Sprint(slot.Slot), fmt.Sprint(slot.Group)})
 	}
-	return [][][]string{blockerTable(l.Blockers), users, clients, prefixes, slots}
+	return [][][]string{blockerTable(l.Blockers), users, limits, clients, prefixes, slots}
 }
 
 func rate(n float64) string {

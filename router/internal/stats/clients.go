@@ -16,16 +16,18 @@ type Use struct {
 	ServerNanos int64
 	// ThrottledNanos is the time that connections have waited for their user's limits.
 	ThrottledNanos int64
+	// SeatNanos is the part of ThrottledNanos that is due to user-max-connections.
+	SeatNanos int64
 }
 
 // Plus returns the sum of u and o.
 func (u Use) Plus(o Use) Use {
-	return Use{u.Requests + o.Requests, u.BytesIn + o.BytesIn, u.BytesOut + o.BytesOut, u.ServerNanos + o.ServerNanos, u.ThrottledNanos + o.ThrottledNanos}
+	return Use{u.Requests + o.Requests, u.BytesIn + o.BytesIn, u.BytesOut + o.BytesOut, u.ServerNanos + o.ServerNanos, u.ThrottledNanos + o.ThrottledNanos, u.SeatNanos + o.SeatNanos}
 }
 
 // Minus returns the difference from an earlier count.
 func (u Use) Minus(o Use) Use {
-	return Use{u.Requests - o.Requests, u.BytesIn - o.BytesIn, u.BytesOut - o.BytesOut, u.ServerNanos - o.ServerNanos, u.ThrottledNanos - o.ThrottledNanos}
+	return Use{u.Requests - o.Requests, u.BytesIn - o.BytesIn, u.BytesOut - o.BytesOut, u.ServerNanos - o.ServerNanos, u.ThrottledNanos - o.ThrottledNanos, u.SeatNanos - o.SeatNanos}
 }
 
 // Client identifies the connections that a report lists together. Name is their CLIENT SETNAME, or else their host. It is empty for

@@ -51,6 +51,7 @@ func TestPageManagesMachines(t *testing.T) {
 	p.offersNo("Remove… n3")
 	p.visit("overview")
 	p.see("Memory of group ")
+	p.see("Master memory")
 	p.see("Disk of node ")
 	p.review("headroom")
 	p.visit("groups")

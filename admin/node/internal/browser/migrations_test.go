@@ -163,7 +163,7 @@ func TestPageChangesConfiguration(t *testing.T) {
 	p.visit("keys")
 	p.click("Memory by prefix…")
 	p.click("Sample")
-	p.see("in 1 key, of which 1 were scanned")
+	p.see("in 1 key, of which 1 were scanned. Sizes count keys and values")
 	p.review("prefixes")
 	p.press(kb.Escape)
 

@@ -54,7 +54,7 @@ func TestTopFindsANoisyUser(t *testing.T) {
 	}
 
 	nodetest.WantText(t, c.Run("config set user-max-requests batch=100,typo=5"), "user typo does not exist")
-	await(2, "top", `\nbatch .* waiting\n`)
+	await(2, "top", `\nbatch .* yes\n(?s:.*)LIMITED BY\nbatch +[0-9.]+ +user-max-requests\n(?s:.*)sizes count keys and values`)
 	_, metrics := nodetest.Get(t, "http://"+c.Cluster.Nodes[2].HTTP+"/metrics")
 	nodetest.WantText(t, metrics, `codis_user_clients{user="batch"} 1`, `codis_user_requests_total{user="batch"}`)
 	for _, bad := range []string{"100", "batch=0", "batch=1,batch=2", "batch=1,", "=1"} {

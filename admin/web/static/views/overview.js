@@ -75,7 +75,7 @@ function figures(o) {
     tile("Latency p99", micros(t.p99_us)),
     tile("Errors/s", brief(t.errors_per_second)),
     tile("Clients", count(t.clients)),
-    tile("Data", bytes(t.data_bytes)),
+    tile("Master memory", bytes(t.data_bytes)),
     tile("Keys", brief(t.keys)));
 }
 

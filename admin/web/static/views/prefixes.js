@@ -24,7 +24,7 @@ export function prefixes(memory) {
   ];
   return [
     memory.prefixes.length > 0 && table({ caption: "Memory by prefix", rows: memory.prefixes, id: null, columns }),
-    h("p", { class: "note" }, `${bytes(memory.bytes)} in ${plural(memory.keys, "key")}, of which ${count(memory.scanned)} were scanned.`),
+    h("p", { class: "note" }, `${bytes(memory.bytes)} in ${plural(memory.keys, "key")}, of which ${count(memory.scanned)} were scanned. Sizes count keys and values, without the servers' buffers and overhead.`),
     memory.notes.map((note) => h("p", {}, note)),
   ];
 }

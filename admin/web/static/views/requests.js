@@ -68,7 +68,7 @@ const loadColumns = [
   { label: "In per second", numeric: true, cell: (c) => bytes(Math.round(c.bytes_in_per_second)) },
   { label: "Out per second", numeric: true, cell: (c) => bytes(Math.round(c.bytes_out_per_second)) },
   { label: "Server time", numeric: true, cell: (c) => `${c.server_percent.toFixed(1)}%` },
-  { label: "Limited", cell: (c) => (c.throttled > 0 ? `${rate(c.throttled)} waiting` : "no") },
+  { label: "Limited", cell: (c) => (c.throttled > 0 ? `by ${c.limit || "a user limit"}: ${rate(c.throttled)} connections wait on average` : "no") },
 ];
 
 const cached = ({ keys, reads_per_second: reads, changes_per_second: changes }) => (keys === 0 ? ""
