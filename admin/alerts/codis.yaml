@@ -4,8 +4,300 @@
 #   warning: redundancy or capacity is reduced; investigate today
 #   info: a notable event
 # The runbook annotation says what to do. Its "codis" commands work against
-# any node. The docs annotation is the command that prints the relevant manual page.
+# any node. The docs annotation is the command that prints the relevant manual page,
+# and runbook_url links to the problem's entry in the manual on a running node.
 groups:
+  # The problems that "codis info" shows. Each rule depends on earlier ones, so keep them in one group.
+  - name: codis-problems
+    rules:
+      # The nodes whose view counts: those that have a leader, or all if none has one.
+      - record: codis:reporter
+        expr: codis_node_info unless on (job, instance) (codis_raft_has_leader == 0 and on (job) codis_raft_has_leader == 1)
+      # What a node reports about itself counts even if it is isolated.
+      - record: codis:problem:own
+        expr: codis_problem and on (job, instance, node_id) codis_node_info
+      # One series per problem, without the effects of other problems unless they are critical. The further lines leave a problem to
+      # CodisNodeDown or CodisNodeMissing, CodisNodeWithoutLease, CodisGroupWithoutMaster and CodisTurnStuck, in that order.
+      - record: codis:problem:now
+        expr: >-
+          group by (job, code, level, node_id, group, server) (codis_problem and on (job, instance) codis:reporter or codis:problem:own)
+          unless on (job, code, level, node_id, group, server) (
+          codis_problem{caused_by!="", level=~"notice|degraded"} and on (job, instance) codis:reporter
+          or codis_problem{code=~"node-unreachable|node-silent"} unless on (job, node_id) codis_node_info
+          or codis_problem{code=~"node-unreachable|node-silent|leader-silent"} and on (job, node_id) codis:problem:own{code="no-lease"}
+          or codis_problem{code!="data-rollback", level="critical"} and on (job, group) max by (job, group) (codis_group_master_up) == 0
+          or codis_problem{code="failover-failed"} and on (job, group) codis_group_turn_seconds > 30)
+      # A problem that was present for 2 of the last 10 minutes lasts another 90 seconds. This bridges a leader change, and the
+      # intervals between refused requests.
+      - record: codis:problem
+        expr: codis:problem:now or max_over_time(codis:problem:now[90s]) and count_over_time(codis:problem:now[10m:15s]) > 8
+      # The problems that no alert with a specific name covers.
+      - record: codis:problem:other
+        expr: >-
+          codis:problem{code!~"no-leader|no-lease|removed|node-behind|node-unprotected|voters-few|reload-failed|certificate-expires",
+          code!~"masters-down|no-replica|replica-role|replica-diverged|data-rollback|memory-high|no-persistence",
+          code!~"job-reason|slots-unassigned|standby-lag|standby-incomplete|backup-overdue|backup-failing"}
+          unless codis:problem{code=~"master-role|replica-link|server-(down|syncing|loading)", level=~"notice|degraded"}
+          unless codis:problem{code=~"disk-failing|disk-slow|server-stalls|save-failing|server-crashing|clock-skew", server!=""}
+      - alert: CodisProblemCritical
+        expr: codis:problem:other{level=~"critical|down"}
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Cluster {{ $labels.job }} reports {{ $labels.code }}{{ with or $labels.server $labels.node_id }} on {{ . }}{{ end }}{{ with $labels.group }} in group {{ . }}{{ end }}"
+          description: Keys are unavailable, or data is at risk.
+          docs: codis docs problems
+          runbook: '"codis info" shows the cause and the remedy. If it does not, run it on a node that exports this codis_problem.'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#{{ $labels.code }}{{ end }}'
+      - alert: CodisProblem
+        expr: codis:problem:other{level!~"notice|critical|down"}
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.job }} reports {{ $labels.code }}{{ with or $labels.server $labels.node_id }} on {{ . }}{{ end }}{{ with $labels.group }} in group {{ . }}{{ end }}"
+          description: Some requests are refused, redundancy is reduced, or changes are impossible.
+          docs: codis docs problems
+          runbook: '"codis info" shows the cause and the remedy. If it does not, run it on a node that exports this codis_problem.'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#{{ $labels.code }}{{ end }}'
+      - alert: CodisNotice
+        # The excluded notices are permanent in many healthy clusters.
+        expr: >-
+          codis:problem:other{level="notice", code!~"no-secret|voters-even|shared-host|shared-zone|group-empty|host-setting|server-limits",
+          code!~"role-not-persisted|restart-unguarded|mass-eviction|memory-resident|cross-slot|backup-local|backup-unpruned"}
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: "Cluster {{ $labels.job }} reports {{ $labels.code }}{{ with or $labels.server $labels.node_id }} on {{ . }}{{ end }}{{ with $labels.group }} in group {{ . }}{{ end }}"
+          description: All keys are served, but safety could be improved.
+          docs: codis docs problems
+          runbook: '"codis info" shows the cause and the remedy. If it does not, run it on a node that exports this codis_problem.'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#{{ $labels.code }}{{ end }}'
+
+      # In these alerts, the line that starts with "or" applies only to nodes of version 1.0, which export no problems.
+      - alert: CodisNoLeader
+        expr: >-
+          max by (job) (codis:problem{code="no-leader"})
+          or sum by (job) (codis_raft_is_leader) == 0 unless on (job) codis:reporter
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Cluster {{ $labels.job }} has no leader"
+          description: Topology changes, migrations and failovers are impossible, and leases expire within seconds.
+          docs: codis docs recovery
+          runbook: >-
+            A majority of the voters must be running and connected. Start the nodes that "codis nodes" shows as down.
+            If quorum is permanently lost, see "codis recover --help".
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#no-leader{{ end }}'
+      - alert: CodisNodeWithoutLease
+        expr: >-
+          (max without (code, level, node_id, caused_by) (codis:problem:own{code="no-lease"})
+          or codis_lease_seconds == 0 unless on (job, instance) codis_node_info)
+          unless on (job) codis:problem{code="no-leader"}
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no lease and cannot serve requests"
+          description: The node cannot reach a leader with a quorum, or cannot write its Raft log. Its clients get -CLUSTERDOWN.
+          docs: codis docs troubleshooting
+          runbook: >-
+            Run "codis nodes" on another node. Check this node's /readyz, disk,
+            connectivity to the peer ports, clock and log. Meanwhile, send its clients to another node.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#no-lease{{ end }}'
+      - alert: CodisNodeUnprotected
+        expr: >-
+          count by (job) (codis:problem{code="node-unprotected", level!="notice"})
+          or max by (job) (codis_raft_unprotected_nodes) > 0 unless on (job) codis:reporter
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} nodes of cluster {{ $labels.job }} lack authentication that other nodes have"
+          description: Anyone who reaches such a node can access the data or change the cluster.
+          docs: codis docs security
+          runbook: '"codis info" names the nodes and the missing flags. Add them and restart the node, or accept the risk with --allow-unprotected.'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#node-unprotected{{ end }}'
+      - alert: CodisFewVoters
+        expr: >-
+          max by (job) (codis:problem{code="voters-few"})
+          or max by (job) (codis_raft_voters) < 3 unless on (job) codis:reporter
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.job }} has fewer than three voters"
+          description: With fewer than three voters, any voter failure stops the cluster.
+          docs: codis docs nodes
+          runbook: Start more nodes with --join. They become voters automatically once they have caught up.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#voters-few{{ end }}'
+      - alert: CodisReloadFailed
+        expr: >-
+          max without (code, level, node_id, caused_by) (codis:problem:own{code="reload-failed"})
+          or codis_config_last_reload_successful == 0 unless on (job, instance) codis_node_info
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} failed to reload its configuration"
+          description: It still uses its previous passwords, and may fail to restart.
+          docs: codis docs configuration
+          runbook: Fix the cause that codis info shows, and reload the node again.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#reload-failed{{ end }}'
+      - alert: CodisCertificateExpires
+        expr: >-
+          max without (code, level, node_id, caused_by) (codis:problem:own{code="certificate-expires"})
+          or codis_certificate_expires_timestamp_seconds - time() < 14 * 86400 unless on (job, instance) codis_node_info
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within 14 days, or has expired"
+          description: TLS clients cannot connect after it expires.
+          docs: codis docs tls
+          runbook: Replace the files of --tls-cert-file and --tls-key-file. The node reloads them automatically.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#certificate-expires{{ end }}'
+      - alert: CodisServerCertificateExpires
+        expr: >-
+          max by (job, group, server) (codis:problem{code="certificate-expires", server!=""})
+          or (max by (job, group, server) (codis_server_certificate_expires_timestamp_seconds) > 0) - time() < 14 * 86400 unless on (job) codis:reporter
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of server {{ $labels.server }} expires within 14 days, or has expired"
+          description: Nodes and replicas cannot connect to it after it expires.
+          docs: codis docs tls
+          runbook: For a managed server, renew its node's certificate. For an external one, replace its files and run CONFIG SET tls-cert-file there.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#certificate-expires{{ end }}'
+      - alert: CodisReplicaLinkDown
+        expr: >-
+          max by (job, group, server) (codis:problem{code=~"replica-link|server-(down|syncing|loading)", level="degraded"})
+          or max by (job, group, server) (codis_server_link_up) == 0 and max by (job, group, server) (codis_server_master) == 0 unless on (job) codis:reporter
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.server }} is not connected to its master"
+          description: It is down, is running a full sync, or is rejected by its master.
+          docs: codis docs failover
+          runbook: '"codis groups" shows its state. Check the Redis log for the cause (masterauth, client-output-buffer-limit replica).'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#replica-link{{ end }}'
+      - alert: CodisServerRoleWrong
+        expr: >-
+          (max by (job, group, server) (codis:problem{code=~"master-role|replica-role", level!="notice"})
+          or max by (job, group, server) (codis_server_role_wrong) == 1 unless on (job) codis:reporter)
+          unless on (job, server) ALERTS{alertname="CodisProblemCritical", alertstate="firing", code="master-role"}
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The role of {{ $labels.server }} does not match the topology of cluster {{ $labels.job }}"
+          description: It received a manual REPLICAOF, or restarted with its old role.
+          docs: codis docs restarts
+          runbook: '"codis groups" shows both roles. "codis history" shows whether the cluster corrects it automatically.'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#replica-role{{ end }}'
+      - alert: CodisReplicaDiverged
+        expr: >-
+          max by (job, group, server) (codis:problem{code="replica-diverged"})
+          or max by (job, group, server) (codis_server_diverged) == 1 unless on (job) codis:reporter
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.server }} of cluster {{ $labels.job }} has diverged from its master"
+          description: It rejected replicated commands, so it lacks data and cannot be promoted.
+          docs: codis docs restarts
+          runbook: 'Give it the version and modules of its master, then follow the remedy that "codis info" shows.'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#replica-diverged{{ end }}'
+      - alert: CodisServerSick
+        expr: >-
+          max by (job, group, server) (codis:problem{code=~"disk-failing|disk-slow|server-stalls|save-failing|server-crashing|clock-skew", server!=""})
+          or max by (job, group, server) (codis_server_unfit) == 1 unless on (job) codis:reporter
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Server {{ $labels.server }} of cluster {{ $labels.job }} is not fit to be a master"
+          description: It responds, but its disk, clock or process is not healthy.
+          docs: codis docs failover
+          runbook: '"codis info" names the cause, and says whether the group switches over automatically.'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#sick-servers{{ end }}'
+      - alert: CodisDataRollback
+        expr: >-
+          max by (job, group) (codis:problem{code="data-rollback"})
+          or max by (job, group) (codis_group_rollback) == 1 unless on (job) codis:reporter
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Group {{ $labels.group }} of cluster {{ $labels.job }} was rolled back by a restart"
+          description: Its servers came back with older data than they had.
+          docs: codis docs restarts
+          runbook: '"codis info" shows the evidence. Check the data or restore a backup, then run "codis group ack GID".'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#data-rollback{{ end }}'
+      - alert: CodisServerMemory
+        expr: >-
+          (max by (job, group, server) (codis:problem{code=~"memory-high|memory-full"})
+          or max by (job, group, server) (codis_server_memory_bytes) / max by (job, group, server) (codis_server_memory_limit_bytes) > 0.9 and max by (job, group, server) (codis_server_memory_limit_bytes) > 0 unless on (job) codis:reporter)
+          unless on (job, server) ALERTS{alertname="CodisProblemCritical", alertstate="firing", code="memory-full"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.server }} uses more than 90% of its maxmemory"
+          description: At the limit it rejects writes with -OOM, unless it can evict keys.
+          docs: codis docs memory
+          runbook: Raise its maxmemory, or migrate slots away ("codis rebalance --by memory --dry-run"), adding a group if necessary.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#memory-high{{ end }}'
+      - alert: CodisMasterWithoutPersistence
+        expr: >-
+          max by (job, group, server) (codis:problem{code="no-persistence"})
+          or max by (job, group, server) (codis_server_persistent) == 0 and max by (job, group, server) (codis_server_master) == 1 unless on (job) codis:reporter
+        for: 10m
+        labels: {severity: info}
+        annotations:
+          summary: "Master {{ $labels.server }} of group {{ $labels.group }} has persistence disabled"
+          description: It would restart empty after a crash. The cluster detects this and promotes a replica that has the data, if there is one.
+          docs: codis docs restarts
+          runbook: Enable appendonly or save, or disable automatic restarts in systemd or Kubernetes.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#no-persistence{{ end }}'
+      - alert: CodisJobStuck
+        expr: >-
+          max by (job) (codis:problem{code="job-reason"}) or max by (job) (codis_job_quiet_seconds) > 600
+          or max by (job) (codis_jobs_hindered) > 0 unless on (job) codis:reporter
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A migration job of cluster {{ $labels.job }} is making no progress"
+          description: The job retries automatically. No data is lost, and its slots stay available.
+          docs: codis docs migration
+          runbook: '"codis jobs" gives the reason. Fix it, or run "codis job ID cancel".'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#job-reason{{ end }}'
+      - alert: CodisSlotsUnassigned
+        expr: >-
+          max by (job) (codis:problem{code="slots-unassigned"})
+          or max by (job) (codis_slots{phase="unassigned"}) > 0 unless on (job) codis:reporter
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.job }} has unassigned slots"
+          description: Their keys cannot be read or written.
+          docs: codis docs setup
+          runbook: '"codis assign auto" spreads them over the groups.'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#slots-unassigned{{ end }}'
+      - alert: CodisBackupOverdue
+        expr: >-
+          max by (job) (codis:problem{code="backup-overdue"})
+          or time() - max by (job) (codis_backup_last_success_timestamp_seconds > 0) > max by (job) (codis_backup_max_age_seconds > 0) unless on (job) codis:reporter
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of cluster {{ $labels.job }} is too old"
+          description: No backup has succeeded within the setting backup-max-age.
+          docs: codis docs backup
+          runbook: Run codis backups. With a timer or CronJob, read journalctl -u codis-backup on the host that it names, or the CronJob's log.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#backup-overdue{{ end }}'
+      - alert: CodisBackupFailing
+        expr: >-
+          max by (job) (codis:problem{code="backup-failing"})
+          or max by (job) (codis_backup_consecutive_failures) > 0 unless on (job) codis:reporter
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "The scheduled backups of cluster {{ $labels.job }} are failing"
+          description: No retry has succeeded for two hours. The cluster may have no backup at all.
+          docs: codis docs backup
+          runbook: Run codis backups, and remove the cause that it names.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#backup-failing{{ end }}'
+
   - name: codis-nodes
     rules:
       - alert: CodisClusterDown
@@ -22,37 +314,6 @@ groups:
             Run "codis info --addr NODE" from another machine. If it works, check the network and the scrape targets.
             Otherwise restart at least a majority of the voters with their data directories. If their disks are lost, see "codis recover --help".
             For a decommissioned cluster, silence this alert for three days.
-      - alert: CodisNodeWithoutLease
-        expr: codis_lease_seconds == 0
-        for: 30s
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.instance }} has no lease and cannot serve requests"
-          description: The node cannot reach a leader with a quorum, or cannot write its Raft log. Its clients get -CLUSTERDOWN.
-          docs: codis docs troubleshooting
-          runbook: >-
-            Run "codis nodes" on another node. If no node has a lease, see CodisNoLeader. Otherwise check this node's /readyz, disk,
-            connectivity to the peer ports, clock and log. Meanwhile, send its clients to another node.
-      - alert: CodisNoLeader
-        expr: sum by (job) (codis_raft_is_leader) == 0
-        for: 30s
-        labels: {severity: critical}
-        annotations:
-          summary: "Cluster {{ $labels.job }} has no leader"
-          description: Topology changes, migrations and failovers are impossible, and leases expire within seconds.
-          docs: codis docs recovery
-          runbook: >-
-            A majority of the voters must be running and connected. Start the nodes that "codis nodes" shows as down.
-            If quorum is permanently lost, see "codis recover --help".
-      - alert: CodisNodeUnprotected
-        expr: max by (job) (codis_raft_unprotected_nodes) > 0
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $value }} nodes of cluster {{ $labels.job }} lack authentication that other nodes have"
-          description: Anyone who reaches such a node can access the data or change the cluster.
-          docs: codis docs security
-          runbook: '"codis info" names the nodes and the missing flags. Add them and restart the node, or accept the risk with --allow-unprotected.'
       - alert: CodisNodeDown
         expr: up == 0 and on (job) count by (job) (codis_build_info) > 0
         for: 1m
@@ -62,8 +323,11 @@ groups:
           description: The node is down, or Prometheus cannot reach its HTTP port.
           docs: codis docs nodes
           runbook: Restart it with the same --dir. If the machine is permanently lost, run "codis node remove ID" so that it no longer counts toward quorum.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#node-unreachable{{ end }}'
       - alert: CodisNodeNotReady
-        expr: codis_ready == 0
+        expr: >-
+          codis_ready == 0
+          unless on (job, instance) codis:problem:own{code=~"no-lease|joining|removed"}
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -72,7 +336,8 @@ groups:
           docs: codis docs troubleshooting
           runbook: Run curl http://NODE/readyz and follow its advice. A starting node needs a few seconds to get a lease and the topology.
       - alert: CodisNodeMissing
-        expr: max by (job) (codis_raft_nodes) - count by (job) (codis_build_info) > 0
+        expr: >-
+          max by (job) (codis_raft_nodes) - count by (job) (codis_build_info or on (job, instance) up == 0) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -80,17 +345,11 @@ groups:
           description: The nodes are down or missing from the Prometheus configuration.
           docs: codis docs nodes
           runbook: Compare "codis nodes" with the scrape targets. Start stopped nodes, add missing targets, and remove lost nodes with "codis node remove ID".
-      - alert: CodisFewVoters
-        expr: max by (job) (codis_raft_voters) < 3
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "Cluster {{ $labels.job }} has {{ $value }} voters"
-          description: With fewer than three voters, any voter failure stops the cluster.
-          docs: codis docs nodes
-          runbook: Start more nodes with --join. They become voters automatically once they have caught up.
       - alert: CodisTableBehind
-        expr: max by (job) (codis_table_epoch) - on (job) group_right () codis_table_epoch > 0
+        # Nodes are scraped at different times, so during a series of changes one always seems behind the current epoch.
+        expr: >-
+          max by (job) (codis_table_epoch offset 1m) - on (job) group_right () codis_table_epoch > 0
+          unless on (job, instance) codis:problem:own{code=~"no-lease|joining|removed"}
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -98,6 +357,7 @@ groups:
           description: It is {{ $value }} entries behind. Migrations and failovers wait until it catches up or its lease expires.
           docs: codis docs troubleshooting
           runbook: Check its CPU, disk and connection to the leader. After a restart it catches up from a snapshot.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#node-behind{{ end }}'
       - alert: CodisFailed
         expr: codis_raft_failed == 1
         labels: {severity: critical}
@@ -120,8 +380,12 @@ groups:
           runbook: >-
             "codis info" shows what blocks automatic failover, the key count of each copy, and the remedy. Force a promotion only if the
             master is permanently lost.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#server-down{{ end }}'
       - alert: CodisFailoverNotPossible
-        expr: max by (job, group) (codis_group_failover_possible) == 0 and max by (job, group) (codis_group_slots) > 0
+        expr: >-
+          max by (job, group) (codis_group_failover_possible) == 0 and max by (job, group) (codis_group_slots) > 0
+          unless on (job, group) (codis_problem{code=~"server-(down|syncing|loading|denied)|replica-(link|role|diverged)", level!="notice"} and on (job, instance) codis:reporter)
+          unless on (job) codis:problem{code="no-leader"}
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -129,6 +393,7 @@ groups:
           description: If its master fails, its slots are unavailable until an operator intervenes.
           docs: codis docs failover
           runbook: '"codis groups" gives the reason. Usually a replica is missing: start it, or add one with "codis group attach GID ADDR".'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#no-replica{{ end }}'
       - alert: CodisFailover
         expr: time() - max by (job, group) (codis_group_last_failover_timestamp_seconds) < 900
         labels: {severity: info}
@@ -145,6 +410,7 @@ groups:
           description: The group's slots are paused. Requests wait and then get -TRYAGAIN.
           docs: codis docs failover
           runbook: '"codis groups" and "codis info" show what blocks it: usually unreachable servers, or an unreachable node whose lease must expire.'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#failover-failed{{ end }}'
       - alert: CodisReplicaLag
         expr: max by (job, group, server) (codis_server_lag_bytes) > 10e6
         for: 2m
@@ -154,15 +420,6 @@ groups:
           description: A failover to it would lose these writes. It serves no reads while its lag exceeds replica-max-lag.
           docs: codis docs failover
           runbook: Check the replica's CPU and disk, its connection to the master, and the master's write rate.
-      - alert: CodisReplicaLinkDown
-        expr: max by (job, group, server) (codis_server_link_up) == 0 and max by (job, group, server) (codis_server_master) == 0
-        for: 2m
-        labels: {severity: warning}
-        annotations:
-          summary: "Replica {{ $labels.server }} is not connected to its master"
-          description: It is down, is running a full sync, or is rejected by its master.
-          docs: codis docs failover
-          runbook: '"codis groups" shows its state. Check the Redis log for the cause (masterauth, client-output-buffer-limit replica).'
       - alert: CodisStandbyLag
         # Each node reports an upper bound, so the smallest one is the most accurate.
         expr: (min by (job, site, group) (codis_standby_lag_seconds) < +Inf) > on (job) group_left () max by (job) (codis_standby_max_lag_seconds)
@@ -173,6 +430,7 @@ groups:
           description: The lag exceeds the setting standby-max-lag. Losing the primary site would lose the writes of that period.
           docs: codis docs sites
           runbook: '"codis sites" shows the link and lag of each group. Check the link between the sites, its bandwidth, and the clocks.'
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#standby-lag{{ end }}'
       - alert: CodisStandbyIncomplete
         expr: min by (job, site, group) (codis_standby_lag_seconds) == +Inf
         for: 15m
@@ -182,64 +440,7 @@ groups:
           description: Losing the primary site could lose all keys of the group.
           docs: codis docs sites
           runbook: '"codis sites" gives the reason. Wait for a running synchronization, restore the link, or attach a replica at that site to an external group.'
-      - alert: CodisServerRoleWrong
-        expr: max by (job, group, server) (codis_server_role_wrong) == 1
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: "The role of {{ $labels.server }} does not match the topology of cluster {{ $labels.job }}"
-          description: It received a manual REPLICAOF, or restarted with its old role.
-          docs: codis docs restarts
-          runbook: '"codis groups" shows both roles. "codis history" shows whether the cluster corrects it automatically.'
-      - alert: CodisReplicaDiverged
-        expr: max by (job, group, server) (codis_server_diverged) == 1
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: "Replica {{ $labels.server }} of cluster {{ $labels.job }} has diverged from its master"
-          description: It rejected replicated commands, so it lacks data and cannot be promoted.
-          docs: codis docs restarts
-          runbook: 'Give it the version and modules of its master, then follow the remedy that "codis info" shows.'
-      - alert: CodisServerSick
-        expr: max by (job, group, server) (codis_server_unfit) == 1
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: "Server {{ $labels.server }} of cluster {{ $labels.job }} is not fit to be a master"
-          description: It responds, but its disk, clock or process is not healthy.
-          docs: codis docs failover
-          runbook: '"codis info" names the cause, and says whether the group switches over automatically.'
-      - alert: CodisDataRollback
-        expr: max by (job, group) (codis_group_rollback) == 1
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: "Group {{ $labels.group }} of cluster {{ $labels.job }} was rolled back by a restart"
-          description: Its servers came back with older data than they had.
-          docs: codis docs restarts
-          runbook: '"codis info" shows the evidence. Check the data or restore a backup, then run "codis group ack GID".'
-      - alert: CodisServerMemory
-        expr: >-
-          max by (job, group, server) (codis_server_memory_bytes) / max by (job, group, server) (codis_server_memory_limit_bytes) > 0.9
-          and max by (job, group, server) (codis_server_memory_limit_bytes) > 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.server }} uses {{ $value | humanizePercentage }} of its maxmemory"
-          description: At the limit it rejects writes with -OOM or evicts keys, depending on maxmemory-policy.
-          docs: codis docs troubleshooting
-          runbook: Raise its maxmemory, or migrate slots away ("codis rebalance --by memory --dry-run"), adding a group if necessary.
-      - alert: CodisMasterWithoutPersistence
-        expr: >-
-          max by (job, group, server) (codis_server_persistent) == 0
-          and max by (job, group, server) (codis_server_master) == 1
-        for: 10m
-        labels: {severity: info}
-        annotations:
-          summary: "Master {{ $labels.server }} of group {{ $labels.group }} has persistence disabled"
-          description: It would restart empty after a crash. The cluster detects this and promotes a replica that has the data, if there is one.
-          docs: codis docs restarts
-          runbook: Enable appendonly or save, or disable automatic restarts in systemd or Kubernetes.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#standby-incomplete{{ end }}'
       - alert: CodisUnsettledConnections
         expr: sum by (job, server) (codis_backend_unsettled_connections) > 0
         for: 5m
@@ -293,7 +494,9 @@ groups:
           docs: codis docs configuration
           runbook: Raise --loops (at most one per core), or add nodes and spread the clients.
       - alert: CodisClientsNearLimit
-        expr: sum by (job, instance) (codis_clients) / on (job, instance) codis_maxclients > 0.9
+        expr: >-
+          sum by (job, instance) (codis_clients) / on (job, instance) codis_maxclients > 0.9
+          unless on (job, instance) (codis_node_info and on (job, node_id) codis:problem{code="clients-full"})
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -301,6 +504,7 @@ groups:
           description: At the limit, new connections are rejected.
           docs: codis docs configuration
           runbook: Check the file descriptor limit and run "codis config set maxclients N", or add nodes.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#clients-full{{ end }}'
       - alert: CodisBuffersNearLimit
         expr: codis_buffer_bytes > 0.8 * codis_buffer_limit_bytes and codis_buffer_limit_bytes > 0
         for: 2m
@@ -319,27 +523,6 @@ groups:
           docs: codis docs guarantees
           runbook: '"codis info" shows the paused slots and the node or server that blocks them.'
 
-  - name: codis-moves
-    rules:
-      - alert: CodisJobStuck
-        expr: max by (job) (codis_jobs_hindered) > 0 or max by (job) (codis_job_quiet_seconds) > 600
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "A migration job of cluster {{ $labels.job }} is making no progress"
-          description: The job retries automatically. No data is lost, and its slots stay available.
-          docs: codis docs migration
-          runbook: '"codis jobs" gives the reason. Fix it, or run "codis job ID cancel".'
-      - alert: CodisSlotsUnassigned
-        expr: max by (job) (codis_slots{phase="unassigned"}) > 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $value }} slots of cluster {{ $labels.job }} are unassigned"
-          description: Their keys cannot be read or written.
-          docs: codis docs setup
-          runbook: '"codis assign auto" spreads them over the groups.'
-
   - name: codis-raft
     rules:
       - alert: CodisLeaderChanges
@@ -351,7 +534,9 @@ groups:
           docs: codis docs troubleshooting
           runbook: The voters have slow disks, a slow network or too little CPU. Check codis_raft_commit_seconds and the event loop delay.
       - alert: CodisCommitSlow
-        expr: histogram_quantile(0.99, sum by (job, le) (rate(codis_raft_commit_seconds_bucket[5m]))) > 0.5
+        expr: >-
+          histogram_quantile(0.99, sum by (job, le) (rate(codis_raft_commit_seconds_bucket[5m]))) > 0.5
+          unless on (job) codis:problem{code="node-disk-slow"}
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -359,6 +544,7 @@ groups:
           description: Failovers and migrations need Raft commits. If commits take seconds, failovers are slow and migrations wait.
           docs: codis docs troubleshooting
           runbook: Put each voter's --dir on a faster disk that is not used for Redis persistence.
+          runbook_url: '{{ range printf "topk(1, codis_node_info{job=%q})" $labels.job | query }}{{ .Labels.url }}/docs/problems#node-disk-slow{{ end }}'
       - alert: CodisApplyLag
         expr: codis_raft_commit_index - codis_raft_applied_index > 100
         for: 1m
@@ -368,33 +554,6 @@ groups:
           description: Its disk is stalled, or it is replaying its log.
           docs: codis docs troubleshooting
           runbook: Check the disk of --dir and the node's log.
-      - alert: CodisReloadFailed
-        expr: codis_config_last_reload_successful == 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }} failed to reload its configuration"
-          description: It still uses its previous passwords, and may fail to restart.
-          docs: codis docs configuration
-          runbook: Fix the cause that codis info shows, and reload the node again.
-      - alert: CodisCertificateExpires
-        expr: codis_certificate_expires_timestamp_seconds - time() < 14 * 86400
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: TLS clients cannot connect after it expires.
-          docs: codis docs tls
-          runbook: Replace the files of --tls-cert-file and --tls-key-file. The node reloads them automatically.
-      - alert: CodisServerCertificateExpires
-        expr: (max by (job, group, server) (codis_server_certificate_expires_timestamp_seconds) > 0) - time() < 14 * 86400
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "The certificate of server {{ $labels.server }} expires in {{ $value | humanizeDuration }}"
-          description: Nodes and replicas cannot connect to it after it expires.
-          docs: codis docs tls
-          runbook: For a managed server, renew its node's certificate. For an external one, replace its files and run CONFIG SET tls-cert-file there.
       - alert: CodisDiskFull
         expr: codis_raft_disk_free_bytes / codis_raft_disk_bytes < 0.1
         for: 5m
@@ -404,21 +563,3 @@ groups:
           description: A node that cannot write its Raft log stops participating in the cluster.
           docs: codis docs troubleshooting
           runbook: Free disk space. The node needs about 100 MB.
-      - alert: CodisBackupOverdue
-        expr: time() - max by (job) (codis_backup_last_success_timestamp_seconds > 0) > max by (job) (codis_backup_max_age_seconds > 0)
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "The last backup of cluster {{ $labels.job }} is {{ $value | humanizeDuration }} old"
-          description: No backup has succeeded within the setting backup-max-age.
-          docs: codis docs backup
-          runbook: Run codis backups. With a timer or CronJob, read journalctl -u codis-backup on the host that it names, or the CronJob's log.
-      - alert: CodisBackupFailing
-        expr: max by (job) (codis_backup_consecutive_failures) > 0
-        for: 2h
-        labels: {severity: warning}
-        annotations:
-          summary: "The scheduled backups of cluster {{ $labels.job }} are failing"
-          description: No retry has succeeded for two hours. The cluster may have no backup at all.
-          docs: codis docs backup
-          runbook: Run codis backups, and remove the cause that it names.

@@ -1,7 +1,8 @@
 # promtool test rules codis_test.yaml: each rule fires for the faulty series and not
-# for a healthy one. Samples are 15 s apart.
+# for a healthy one. Samples are 15 s apart. Most cases use the series of version 1.0;
+# TestEachProblemAlertsOnce and TestIncidentsAlertOnce cover codis_problem.
 rule_files: [codis.yaml]
-evaluation_interval: 15s
+evaluation_interval: 1m
 tests:
   - name: CodisClusterDown
     interval: 15s
@@ -471,3 +472,40 @@ tests:
         expr: ALERTS{alertname="CodisStandbyIncomplete", alertstate="firing"}
         exp_samples:
           - {labels: 'ALERTS{alertname="CodisStandbyIncomplete",alertstate="firing",group="3",job="c",severity="warning",site="west"}', value: 1}
+  - name: CodisProblemCritical
+    interval: 15s
+    input_series:
+      - {series: 'codis_node_info{job="e",instance="n1",node_id="n1",url="https://n1:39000"}', values: '1x240'}
+      - {series: 'codis_problem{job="e",instance="n1",code="new",level="critical",group="1",server="a:1"}', values: '1x240'}
+    promql_expr_test:
+      - eval_time: 1m
+        expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="CodisProblemCritical",severity="critical"}', value: 1}
+  - name: CodisProblem
+    interval: 15s
+    input_series:
+      - {series: 'codis_node_info{job="e",instance="n1",node_id="n1",url="https://n1:39000"}', values: '1x240'}
+      - {series: 'codis_problem{job="e",instance="n1",code="new",level="degraded",group="1",server="a:1"}', values: '1x240'}
+      - {series: 'codis_node_info{job="d",instance="m1",node_id="n1",url="https://m1:39000"}', values: '1x240'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: CodisProblem
+        exp_alerts:
+          - exp_labels: {job: e, code: new, level: degraded, group: 1, server: "a:1", severity: warning}
+            exp_annotations:
+              summary: Cluster e reports new on a:1 in group 1
+              description: Some requests are refused, redundancy is reduced, or changes are impossible.
+              docs: codis docs problems
+              runbook: '"codis info" shows the cause and the remedy. If it does not, run it on a node that exports this codis_problem.'
+              runbook_url: https://n1:39000/docs/problems#new
+  - name: CodisNotice
+    interval: 15s
+    input_series:
+      - {series: 'codis_node_info{job="e",instance="n1",node_id="n1",url="https://n1:39000"}', values: '1x240'}
+      - {series: 'codis_problem{job="e",instance="n1",code="new",level="notice",group="1",server="a:1"}', values: '1x240'}
+    promql_expr_test:
+      - eval_time: 1h
+        expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="CodisNotice",severity="info"}', value: 1}

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -52,12 +53,18 @@ func Pages() []Page {
 	return pages
 }
 
-// HTML returns the page as HTML. Headings have the IDs that links on GitHub use.
+// problemRow matches the start of an entry in the problem reference.
+var problemRow = regexp.MustCompile(`<tr>(\n<td><code>([a-z-]+)</code></td>)`)
+
+// HTML returns the page as HTML. Headings have the IDs that links on GitHub use. Each problem has its code as its ID, for links from alerts.
 func (p Page) HTML() (string, error) {
 	var out bytes.Buffer
 	markdown := goldmark.New(goldmark.WithExtensions(extension.Table), goldmark.WithParserOptions(parser.WithAutoHeadingID()))
 	if err := markdown.Convert([]byte(p.Text), &out); err != nil {
 		return "", fmt.Errorf("page %s: %w", p.Name, err)
+	}
+	if p.Name == "problems" {
+		return problemRow.ReplaceAllString(out.String(), `<tr id="$2">$1`), nil
 	}
 	return out.String(), nil
 }

@@ -512,6 +512,11 @@ func (n *Node) startAPI(ops *admin.Ops) error {
 	}
 	n.http = a
 	n.ops.Store(ops)
+	scheme := "http://"
+	if n.Config.TLS.HTTP {
+		scheme = "https://"
+	}
+	n.metrics.MustRegister(ops.HealthCollector(scheme + n.Config.AdvertiseHTTPAddr))
 	n.api.serve(a)
 	n.onStop("the HTTP API", func(context.Context) error {
 		a.Close()

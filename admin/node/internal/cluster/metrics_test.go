@@ -51,6 +51,22 @@ func TestGrafanaAndAlertsUseExistingMetrics(t *testing.T) {
 	if len(used) < 60 {
 		t.Errorf("only %d metrics were found in the dashboard and alerts", len(used))
 	}
+	for _, n := range c.Nodes {
+		nodetest.WaitFor(t, "the health and the problems", func() error {
+			_, text := nodetest.Get(t, "http://"+n.Config.HTTPAddr+"/metrics")
+			for _, want := range []string{
+				"codis_health 1",
+				`codis_problem{caused_by="",code="standby-incomplete",group="",level="degraded",node_id="",server=""} 1`,
+				`codis_problem{caused_by="",code="no-replica",group="2",level="notice",node_id="",server=""} 1`,
+				fmt.Sprintf(`codis_node_info{node_id=%q,url="http://%s"} 1`, n.Store().ID(), n.Config.HTTPAddr),
+			} {
+				if !strings.Contains(text, "\n"+want+"\n") {
+					return fmt.Errorf("%s lacks %s", n.Store().ID(), want)
+				}
+			}
+			return nil
+		})
+	}
 }
 
 // metricUse matches a metric name and its label matchers, and matcherUse matches one label name.
@@ -146,7 +162,7 @@ func TestOnlyClusterDownFiresWithoutNodes(t *testing.T) {
 	rules, err := filepath.Abs(alertsFile)
 	nodetest.Must(t, err)
 	var text strings.Builder
-	fmt.Fprintf(&text, "rule_files: [%s]\nevaluation_interval: 15s\ntests:\n  - name: gone\n    interval: 15s\n    input_series:\n", rules)
+	fmt.Fprintf(&text, "rule_files: [%s]\nevaluation_interval: 1m\ntests:\n  - name: gone\n    interval: 15s\n    input_series:\n", rules)
 	seen := map[string]bool{}
 	for _, m := range seriesOfTest.FindAllStringSubmatch(string(tests), -1) {
 		if !seen[m[1]] && strings.Contains(m[1], `job="c"`) && !strings.HasPrefix(m[1], "up{") {
