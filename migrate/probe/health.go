@@ -154,6 +154,8 @@ type Promotion struct {
 type Load struct {
 	// Keys is the number of client keys in all databases, and Memory the used memory in bytes. Both are -1 until they are known.
 	Keys, Memory int64
+	// VolatileKeys is the number of keys with a TTL.
+	VolatileKeys int64
 	// Counted is the part of Memory that maxmemory limits, which excludes replication and AOF buffers.
 	Counted int64
 	// Resident is the size of the process in RAM.

@@ -461,6 +461,7 @@ func (o *observation) readAll(addr string, r resp.Reply) {
 		Hits: info.Int("keyspace_hits"), Misses: info.Int("keyspace_misses"), CPU: seconds(info["used_cpu_sys"]) + seconds(info["used_cpu_user"]),
 		FullSyncs: info.Int("sync_full"), Resident: info.Int("used_memory_rss"), Dataset: info.Int("used_memory_dataset"),
 		ClientBuffers: info.Int("mem_clients_normal"), Scripts: info.Int("used_memory_scripts"), BacklogMemory: info.Int("mem_replication_backlog"),
+		VolatileKeys: redis.VolatileKeys(info),
 	}
 	for _, keys := range redis.ParseKeyspace(info) {
 		load.Keys += keys

@@ -257,13 +257,16 @@ func ParseFacts(addr string, info resp.Info) Facts {
 		Followers:      replicaAddrs(info, func(map[string]string) bool { return true }),
 	}
 	f.readMemory(info)
-	f.VolatileKeys = sum(keyspaceField(info, "expires"))
+	f.VolatileKeys = VolatileKeys(info)
 	f.VolatileHashes = sum(keyspaceField(info, "subexpiry")) + sum(keyspaceField(info, "keys_with_volatile_items")) // Redis and Valkey use different field names
 	return f
 }
 
 // ParseKeyspace returns the key count of each non-empty database, from INFO fields such as db0:keys=1,expires=0,avg_ttl=0.
 func ParseKeyspace(info resp.Info) map[int]int64 { return keyspaceField(info, "keys") }
+
+// VolatileKeys returns the number of keys with a TTL in all databases.
+func VolatileKeys(info resp.Info) int64 { return sum(keyspaceField(info, "expires")) }
 
 // keyspaceField returns the positive values of one field of the keyspace section, by database.
 func keyspaceField(info resp.Info, name string) map[int]int64 {

@@ -90,7 +90,7 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "no-persistence", Meaning: "A master would restart empty", Remedy: "Set `appendonly yes`, or disable automatic restarts", Managed: "Undo the CONFIG SET that disabled `appendonly`"},
 	{Code: "role-not-persisted", Meaning: "A server would restart in an outdated role", Remedy: "Give it a writable config file, and allow CONFIG REWRITE", Managed: "Check the free space and permissions of its directory"},
 	{Code: "restart-unguarded", Meaning: "Replicas could synchronize with a master that restarts empty", Remedy: "Meet the requirements of the `restart-guard` setting"},
-	{Code: "memory-high", Meaning: "A master without eviction uses over 90% of `maxmemory`", Remedy: raiseMemory, Managed: raiseManaged, Commands: true},
+	{Code: "memory-high", Meaning: "A master with few or no keys that it may evict uses over 90% of `maxmemory`", Remedy: raiseMemory, Managed: raiseManaged, Commands: true},
 	{Code: "memory-full", Meaning: "A master rejects writes with `-OOM`", Remedy: raiseMemory, Managed: raiseManaged, Commands: true},
 	{Code: "mass-eviction", Meaning: "A master has evicted a quarter of its keys within a minute", Remedy: "Free the [named consumer](memory.md#a-group-is-full), or raise `maxmemory`"},
 	{Code: "memory-resident", Meaning: "A server's resident memory exceeds its used memory by half, and by 64 MB", Commands: true,

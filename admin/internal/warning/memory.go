@@ -2,6 +2,7 @@ package warning
 
 import (
 	"fmt"
+	"strings"
 
 	"codis/migrate/keyspace"
 	"codis/migrate/probe"
@@ -58,6 +59,11 @@ func NearlyFull(h probe.Health) bool {
 	return h.State == probe.StateUp && h.MaxMemory > 0 && h.Policy == "noeviction" && float64(h.Counted) > nearlyFull*float64(h.MaxMemory)
 }
 
+// littleToEvict reports whether a master evicts only keys with a TTL, and less than 1% of its keys have one.
+func littleToEvict(h probe.Health) bool {
+	return h.State == probe.StateUp && strings.HasPrefix(h.Policy, "volatile-") && 100*h.VolatileKeys < h.Keys
+}
+
 // memory warns about a master at or near maxmemory. refused is its rate of OOM errors.
 func (c *collector) memory(g topology.Group, refused float64) {
 	h, share := c.Servers[g.Master], c.usedShare(g.ID)
@@ -68,7 +74,7 @@ func (c *collector) memory(g topology.Group, refused float64) {
 		p.Cause = full + because(limit+", "+rateText("OOM", refused))
 	case NearlyFull(h) && share > 1:
 		p.Cause = full + because(limit)
-	case NearlyFull(h):
+	case NearlyFull(h), share > nearlyFull && littleToEvict(h):
 		p.Level, p.Code = LevelNotice, "memory-high"
 		p.Cause = fmt.Sprintf("group %d's master %s is nearly out of memory (%.0f %% of %s) and will reject writes at the limit", g.ID, g.Master, 100*share, limit)
 	default:

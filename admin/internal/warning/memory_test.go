@@ -45,3 +45,18 @@ func TestMemoryFullOffersOnlyWhatHelps(t *testing.T) {
 		}
 	}
 }
+
+func TestFullCacheIsAProblemOnlyWithoutKeysToEvict(t *testing.T) {
+	s := &topology.State{Groups: map[int]topology.Group{1: {ID: 1, Master: "a:1"}}}
+	for _, tt := range []struct {
+		policy          string
+		volatile, limit int64
+		want            bool
+	}{{"allkeys-lru", 0, 100, false}, {"volatile-lru", 500, 100, false}, {"volatile-lru", 5, 100, true}, {"volatile-lru", 5, 0, false}, {"noeviction", 500, 100, true}} {
+		h := probe.Health{State: probe.StateUp, Load: probe.Load{Counted: 99, Keys: 1000, VolatileKeys: tt.volatile}}
+		h.MaxMemory, h.Policy = tt.limit, tt.policy
+		if got := slices.ContainsFunc(Derive(Observation{State: s, Servers: map[string]probe.Health{"a:1": h}}), LacksMemory); got != tt.want {
+			t.Errorf("%+v: got %v", tt, got)
+		}
+	}
+}
