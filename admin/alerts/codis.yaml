@@ -166,6 +166,7 @@ groups:
       - alert: CodisReplicaLinkDown
         expr: >-
           max by (job, group, server) (codis:problem{code=~"replica-link|server-(down|syncing|loading)", level="degraded"})
+          unless on (job) codis:problem{code="no-leader"}
           or max by (job, group, server) (codis_server_link_up) == 0 and max by (job, group, server) (codis_server_master) == 0 unless on (job) codis:reporter
         for: 2m
         labels: {severity: warning}

@@ -161,7 +161,7 @@ func TestIncidentsAlertOnce(t *testing.T) {
 
 	job = "no quorum"
 	c.nodes(job, all, never)
-	c.problems(job, all, always, noLeader, ofNode(critical, "no-lease", "SELF"))
+	c.problems(job, all, always, noLeader, ofNode(critical, "no-lease", "SELF"), ofServer(degraded, "server-down"))
 	c.expect(job, "CodisNoLeader")
 
 	job = "master down"

@@ -213,7 +213,7 @@ func promtool(t *testing.T, args ...string) {
 	if err != nil {
 		t.Fatal("promtool is missing: run make test-deps")
 	}
-	if out, err := exec.CommandContext(nodetest.Within(t, nodetest.Timeout), path, args...).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), path, args...).CombinedOutput(); err != nil {
 		t.Errorf("promtool %s: %v\n%s", strings.Join(args, " "), err, out)
 	}
 }
