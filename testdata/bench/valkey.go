@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
+	"runtime/debug"
 	"time"
 
 	"github.com/redis/go-redis/v9/logging"
@@ -132,6 +134,9 @@ func (b *bench) runPhases(ctx context.Context, s system) (results []phaseResult,
 		return nil, err
 	}
 	defer timer.Close()
+	// The client's other threads and its garbage collector would compete with the system for every core.
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
 	loop := openLoop{rate: b.rate, sleep: timer.sleep, attempt: d.attempt}
 	if _, err := loop.run(ctx, func(offset time.Duration) bool { return offset < warmUp }); err != nil {
 		return nil, err
@@ -148,6 +153,7 @@ func (b *bench) runPhases(ctx context.Context, s system) (results []phaseResult,
 
 // measure runs the load for phaseWindow, or until a second after the operation if that is later.
 func (p phase) measure(ctx context.Context, d *deployment, loop openLoop) (r phaseResult, err error) {
+	runtime.GC()
 	before, err := d.cpu()
 	if err != nil {
 		return r, err
