@@ -85,7 +85,7 @@ const sampleWeight = 64 * 60 / 10
 func samplingError(load float64) float64 { return 3 * math.Sqrt(load*sampleWeight) }
 
 // busyAbove returns the load above which a slot is busy, given that of all slots: five times the average, and more samples than a slot gets
-// by chance. A rebalance treats a group's other slots as equal: their differences are mostly sampling error, and would fragment the slot ranges.
+// by chance. A rebalance averages a group's other slots: their differences are mostly sampling error, and would fragment the slot ranges.
 func busyAbove(total float64) int64 { return int64(5*total/topology.SlotCount) + 8*sampleWeight }
 
 // measureRequests returns each slot's requests per minute, as the input of a rebalance by load.
@@ -117,7 +117,13 @@ func (o *Ops) measureRequests(ctx context.Context, s *topology.State) (loads map
 	}
 	for id, load := range loads {
 		levelBusy(busy[id], load)
-		spreadRest(s, id, load)
+		var rest []int
+		for slot := range u.Slots {
+			if _, busy := load.Slots[slot]; !busy && s.Slots[slot].Group == id {
+				rest = append(rest, slot)
+			}
+		}
+		levelRange(rest, u.Slots, load)
 	}
 	return loads, checks, nil
 }
@@ -142,18 +148,23 @@ func levelBusy(slots []SlotUse, load topology.GroupLoad) {
 	}
 }
 
-// spreadRest completes load.Slots. It divides the load that the existing entries do not account for equally among the group's other slots.
-func spreadRest(s *topology.State, group int, load topology.GroupLoad) {
-	var rest []int
-	for slot := range s.Slots {
-		if own, busy := load.Slots[slot]; busy {
-			load.Keys -= own.Keys
-		} else if s.Slots[slot].Group == group {
-			rest = append(rest, slot)
+// levelRange enters slots into load.Slots with their mean load. It treats their halves separately if these differ by more than the sampling error.
+func levelRange(slots []int, perSecond []float64, load topology.GroupLoad) {
+	var total, lower float64
+	half := len(slots) / 2
+	for i, slot := range slots {
+		if total += 60 * perSecond[slot]; i < half {
+			lower = total
 		}
 	}
-	for _, slot := range rest {
-		load.Slots[slot] = topology.SlotLoad{Keys: load.Keys / int64(len(rest))}
+	mean := total / float64(len(slots))
+	if half > 0 && 2*math.Abs(lower-mean*float64(half)) > samplingError(total) {
+		levelRange(slots[:half], perSecond, load)
+		levelRange(slots[half:], perSecond, load)
+		return
+	}
+	for _, slot := range slots {
+		load.Slots[slot] = topology.SlotLoad{Keys: int64(mean)}
 	}
 }
 

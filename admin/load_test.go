@@ -89,3 +89,18 @@ func TestRebalanceByLoadIgnoresSamplingError(t *testing.T) {
 		}
 	}
 }
+
+func TestIdleRangeGetsNoLoad(t *testing.T) {
+	s, u := topology.NewState(), router.Usage{Slots: make([]float64, topology.SlotCount), Keyed: 3000}
+	s.Groups[1] = topology.Group{ID: 1}
+	for slot := range s.Slots {
+		if s.Slots[slot].Group = 1; slot < 600 {
+			u.Slots[slot] = 5
+		}
+	}
+	o := &Ops{cfg: Config{Usage: func(context.Context) router.Usage { return u }}}
+	loads, _, err := o.measureRequests(t.Context(), s)
+	if used, idle := loads[1].Slots[100].Keys, loads[1].Slots[700].Keys; err != nil || used != 300 || idle != 0 {
+		t.Errorf("got %d and %d requests per minute, %v; want 300 and 0", used, idle, err)
+	}
+}

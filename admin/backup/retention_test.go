@@ -89,3 +89,10 @@ func TestChoiceAmongClusters(t *testing.T) {
 		}
 	}
 }
+
+func TestCandidatesIncludeTheBackupBeforeAShrink(t *testing.T) {
+	got := candidates("dir", []Listed{{Location: "flushed"}, {Location: "full", Keys: 100}, {Location: "older", Keys: 110}})
+	if !strings.Contains(got, "flushed") || !strings.Contains(got, "full") || strings.Contains(got, "older") {
+		t.Errorf("got %q", got)
+	}
+}

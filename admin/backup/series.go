@@ -107,13 +107,13 @@ func choose(list []Listed, cluster string) (int, bool) {
 	return 0, !slices.ContainsFunc(list, func(b Listed) bool { return b.ClusterID != list[0].ClusterID })
 }
 
-// candidates asks for one of the backups at a destination, and lists the newest of each cluster.
+// candidates asks for one of the backups at a destination, and lists the newest of each cluster, and any that precedes a drastic shrink.
 func candidates(destination string, list []Listed) string {
 	var newest []string
-	seen := map[string]bool{}
+	named := map[string]Listed{}
 	for _, b := range list {
-		if !seen[b.ClusterID] {
-			newest, seen[b.ClusterID] = append(newest, b.String()), true
+		if later, seen := named[b.ClusterID]; !seen || hasShrunk(b.size(), later.size()) {
+			newest, named[b.ClusterID] = append(newest, b.String()), b
 		}
 	}
 	return fmt.Sprintf("name one of the backups, such as %s; to list all, run: codis backups %s", strings.Join(newest, " or "), destination)

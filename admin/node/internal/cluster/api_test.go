@@ -35,6 +35,7 @@ func TestAPI(t *testing.T) {
 	a.Succeeded["events"], a.Succeeded["makeToken"] = true, true // see TestAPIEvents and TestJoinToken
 	a.Succeeded["rotateSecret"] = true                           // see TestRotationKeepsClientState
 	a.Expect(200, "DELETE /journal", "")
+	a.Expect(200, "POST /backups/release", "")
 	a.Succeeded["acknowledge"] = true                                 // needs a rollback; see TestRollbackAlert
 	a.Succeeded["deleteKeptCopy"], a.Succeeded["resync"] = true, true // see TestForeignReplicaIsOverwrittenOnlyOnRequest
 	for _, id := range []string{"scale", "drain", "restartServers", "cancelTask", "recreateGroup", "setServerSetting"} {
