@@ -18,7 +18,7 @@ func backupOperations() []Operation {
 		Name: "CODIS.BACKUPS", HTTP: "backups GET /backups", Do: operation.Read((*Ops).backups),
 		Help: "List the cluster's backups, and show when the next one is due",
 		About: "The cluster takes backups once the setting backup-to names a bucket or a directory. Those of codis backup are\n" +
-			"listed too. Files that you have deleted yourself stay listed. With a directory or an s3:// URL, the codis\n" +
+			"listed too. A backup that you have deleted can stay listed. With a directory or an s3:// URL, the codis\n" +
 			"command lists the backups of all clusters that are stored there, and needs no node. See codis docs backup.",
 		Examples: []string{"codis backups", "codis backups s3://bucket/codis"},
 	}, {

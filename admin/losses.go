@@ -47,7 +47,7 @@ func lossText(losses []topology.Loss, verdict lossVerdict) Text {
 			detail = "the former master's last writes could not be checked"
 		}
 		if l.Note == topology.NoLossFound {
-			detail = l.Note
+			detail = "a loss is unlikely, because the new master has every write in the old master's AOF"
 		}
 		return Text(operation.OneLine(fmt.Sprintf("promotion %d, replacing %s (%s): %s", l.Epoch, l.From, time.UnixMilli(l.At).UTC().Format(time.RFC3339), detail)))
 	}

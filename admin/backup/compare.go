@@ -49,10 +49,17 @@ type page struct {
 	db     int
 	values []value
 	bytes  int
+	// partial names hashes that have expired fields. Their values may be in another page.
+	partial []string
 }
 
 // compare reads the selected keys of one group from a temporary server, and records the changes that restore them.
 func (r *rewinder) compare(ctx context.Context, group int, t redis.Target, m *meter) error {
+	if r.Match == "" && r.DB == nil {
+		if err := r.compareFunctions(ctx, t); err != nil {
+			return err
+		}
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	pages := make(chan page, 2)
@@ -101,7 +108,7 @@ func (r *rewinder) read(ctx context.Context, group int, t redis.Target, pages ch
 		}
 		p := page{db: db}
 		send := func() error {
-			err := markEmptyHashes(ctx, t, p)
+			err := markExpiredFields(ctx, t, &p)
 			pages <- p
 			p = page{db: db}
 			return err
@@ -197,6 +204,9 @@ func (v value) command(mode Mode) [][]byte {
 
 // decide compares a page with the cluster's keys, and records the changes.
 func (r *rewinder) decide(ctx context.Context, p page) error {
+	for _, name := range p.partial {
+		r.fields.hashes[dbKey{p.db, name}] = true
+	}
 	if len(p.values) == 0 {
 		return nil
 	}
@@ -229,7 +239,9 @@ func (r *rewinder) decide(ctx context.Context, p page) error {
 			r.result.Unchanged++
 			continue
 		default:
-			r.result.Overwrite.add(p.db, v.key)
+			if r.result.Overwrite.add(p.db, v.key); !v.isString {
+				r.fields.overwrite(p.db, v.key)
+			}
 		}
 		if v.pieces != nil && v.pieces.length == "" {
 			b.count(r.groupOf(p.db, v.key), cost{v.memory - sizes[i], v.pieces.write(&b, v, r.Mode)})

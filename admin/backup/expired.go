@@ -11,7 +11,7 @@ import (
 	"codis/router/resp"
 )
 
-// This file finds the keys that existed at a former time, but have expired since.
+// This file finds the keys and hash fields that existed at a former time, but have expired since.
 
 // readExpired makes a temporary server a master, and passes the selected keys that it expires to visit, in another goroutine, until the
 // returned function is called. No command lists such keys, but a master announces each one as it deletes it.
@@ -31,7 +31,7 @@ func (r Rewinding) readExpired(ctx context.Context, t redis.Target, owned func(i
 		return nil, err
 	}
 	_, err = events.Pipeline(ctx, []string{"PSUBSCRIBE", "__keyspace@" + db + "__:" + cmp.Or(r.Match, "*")}, []string{"SUBSCRIBE", end})
-	for _, command := range [][]string{{"CONFIG", "SET", "notify-keyspace-events", "Kxg"}, {"REPLICAOF", "NO", "ONE"}} {
+	for _, command := range [][]string{{"CONFIG", "SET", "notify-keyspace-events", "Kxgh"}, {"REPLICAOF", "NO", "ONE"}} {
 		if err == nil {
 			_, err = conn.Do(ctx, command...)
 		}
@@ -53,14 +53,16 @@ func (r Rewinding) readExpired(ctx context.Context, t redis.Target, owned func(i
 			}
 			number, key, _ := bytes.Cut(bytes.TrimPrefix(event.Array[2].Str, []byte("__keyspace@")), []byte("__:"))
 			db, _ := strconv.Atoi(string(number))
-			if name := event.Array[3].Text(); name != "expired" && name != "del" || !owned(db, key) { // del follows a hash's last field
-				continue
-			}
-			if db != p.db || len(p.values) == pageKeys {
+			if db != p.db || len(p.values)+len(p.partial) == pageKeys {
 				visit(p)
 				p = page{db: db}
 			}
-			p.values = append(p.values, value{key: bytes.Clone(key), expired: true})
+			switch name := event.Array[3].Text(); {
+			case name == "hexpired":
+				p.partial = append(p.partial, string(key))
+			case (name == "expired" || name == "del") && owned(db, key): // del follows a hash's last field
+				p.values = append(p.values, value{key: bytes.Clone(key), expired: true})
+			}
 		}
 	}()
 	return func(ctx context.Context) error {
@@ -73,13 +75,14 @@ func (r Rewinding) readExpired(ctx context.Context, t redis.Target, owned func(i
 	}, nil
 }
 
-// markEmptyHashes marks the hashes of a page as expired whose fields all are. DUMP returns them until the server has noticed.
-func markEmptyHashes(ctx context.Context, t redis.Target, p page) error {
+// markExpiredFields marks the hashes of a page whose fields have all or partly expired. DUMP and HLEN include such fields until the server
+// has noticed, and HKEYS does not.
+func markExpiredFields(ctx context.Context, t redis.Target, p *page) error {
 	const firstType, lastType = 22, 25 // the RDB types of hashes with field TTLs
 	commands, indexes := [][]string{{"SELECT", strconv.Itoa(p.db)}}, []int(nil)
 	for i, v := range p.values {
 		if !v.isString && len(v.payload) > 0 && v.payload[0] >= firstType && v.payload[0] <= lastType {
-			commands, indexes = append(commands, []string{"HKEYS", string(v.key)}), append(indexes, i)
+			commands, indexes = append(commands, []string{"HLEN", string(v.key)}, []string{"HKEYS", string(v.key)}), append(indexes, i)
 		}
 	}
 	if indexes == nil {
@@ -91,8 +94,11 @@ func markEmptyHashes(ctx context.Context, t redis.Target, p page) error {
 	}
 	defer conn.Close()
 	replies, err := conn.Pipeline(ctx, commands...)
-	for n := 1; n < len(replies); n++ {
-		p.values[indexes[n-1]].expired = replies[n].Err() == nil && len(replies[n].Array) == 0
+	for n := 2; n < len(replies); n += 2 {
+		v, stored, live := &p.values[indexes[n/2-1]], replies[n-1].Int, replies[n]
+		if v.expired = live.Err() == nil && len(live.Array) == 0; int64(len(live.Array)) < stored {
+			p.partial = append(p.partial, string(v.key))
+		}
 	}
 	return err
 }

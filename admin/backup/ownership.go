@@ -33,6 +33,8 @@ type dbKey struct {
 	name string
 }
 
+func (k dbKey) compare(o dbKey) int { return cmp.Or(k.db-o.db, cmp.Compare(k.name, o.name)) }
+
 // claim reports whether a key in a group's data was visible to clients, and has not been claimed before. During a migration, another
 // group has copies.
 func (o *ownership) claim(group, db int, key []byte) bool {
@@ -82,7 +84,7 @@ func (o *ownership) adopt(now *topology.Placement) (groups []int) {
 // warning describes the stranded keys, or returns "".
 func (o *ownership) warning() string {
 	var keys Keys
-	for _, key := range slices.SortedFunc(maps.Keys(o.stranded()), func(a, b dbKey) int { return cmp.Or(a.db-b.db, cmp.Compare(a.name, b.name)) }) {
+	for _, key := range slices.SortedFunc(maps.Keys(o.stranded()), dbKey.compare) {
 		keys.add(key.db, []byte(key.name))
 	}
 	if keys.Count == 0 {

@@ -17,6 +17,7 @@ import (
 
 	"codis/admin"
 	"codis/admin/internal/bucket"
+	"codis/raftstore/topology"
 )
 
 // This file stores backups in a bucket. As in a directory, tableFile is written last and deleted first, and lockFile exists meanwhile.
@@ -147,8 +148,34 @@ func (c Config) takeRemote(ctx context.Context) (t Taken, err error) {
 		t.Unpruned = err.Error()
 	}
 	c.Dir, older = folder.String(), slices.DeleteFunc(older, remoteBackup.incomplete)
+	if c.Scheduled { // a command may reach another store under the same URL
+		t.Deleted = c.vanished(ctx, folder)
+	}
 	c.prune(ctx, &t, cluster, listRemote(ctx, older), func(i int) error { return older[i].remove(ctx, cluster) })
 	return t, nil
+}
+
+// vanished returns the recorded backups in a folder that an operator or a lifecycle rule has deleted. It reads the record before the
+// folder, so that a backup that completes meanwhile is not among them. After an error, the next backup tries again.
+func (c Config) vanished(ctx context.Context, folder bucket.Folder) (locations []string) {
+	var recorded admin.Backups
+	if c.call(ctx, &recorded, "CODIS.BACKUPS") != nil {
+		return nil
+	}
+	series, err := remoteSeries(ctx, folder)
+	if err != nil {
+		return nil
+	}
+	stored := map[string]bool{}
+	for _, b := range series {
+		stored[b.String()] = b.complete()
+	}
+	for _, b := range recorded.Backups {
+		if b.State != "gone" && (topology.Backup{Location: b.Location}).IsIn(folder.String()) && !stored[b.Location] {
+			locations = append(locations, b.Location)
+		}
+	}
+	return locations
 }
 
 // removeInterrupted deletes the cluster's incomplete uploads, except those that may still be running. After an error, the next backup

@@ -148,7 +148,7 @@ func (c Config) protect(ctx context.Context, t *Taken) (map[string]bool, error) 
 	}
 	names, compared := map[string]bool{}, !c.At.IsZero()
 	for _, b := range recorded.Backups {
-		lost := b.State == "gone" && b.Node != ""
+		lost := b.State == "gone" && b.Node != "" || slices.Contains(t.Deleted, b.Location)
 		if !compared && !lost && !Began(b.Location).IsZero() && (topology.Backup{Location: b.Location}).IsIn(c.Dir) {
 			compared = true
 			before := topology.BackupSize{Keys: *cmp.Or(b.Keys, new(int64)), Bytes: *cmp.Or(b.Bytes, new(int64))}

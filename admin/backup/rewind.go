@@ -103,6 +103,7 @@ type rewinder struct {
 	deletions, writes spool
 	// outlived holds the keys that exist although their former TTL has passed.
 	outlived Keys
+	fields   expiredFields
 	lease    *rewindLease
 }
 
@@ -110,7 +111,7 @@ type rewinder struct {
 // records the changes in temporary files, so it changes nothing unless the source is complete and the changes fit. It writes as a
 // client of a node, so slots may migrate and masters may change meanwhile.
 func Rewind(ctx context.Context, c Config, options Rewinding) (Rewound, error) {
-	r := &rewinder{Config: c, Rewinding: options, cluster: cluster{nodes: options.Nodes}, lease: newRewindLease(c)}
+	r := &rewinder{Config: c, Rewinding: options, cluster: cluster{nodes: options.Nodes}, fields: newExpiredFields(), lease: newRewindLease(c)}
 	defer r.cluster.close()
 	defer r.deletions.close()
 	defer r.writes.close()
@@ -198,6 +199,7 @@ func (r *rewinder) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	r.past.warn(r.past.warning())
+	r.past.warn(r.fields.warning())
 	if r.outlived.Count > 0 && r.Mode != ModeMissing {
 		r.past.warn(fmt.Sprintf("warning: %d keys stay as they are, such as %s: their former value has expired, but their TTL has been extended or removed since",
 			r.outlived.Count, strings.Join(r.outlived.Examples, ", ")))

@@ -122,5 +122,8 @@ func checkConfigured() error {
 		cause, _, _ = strings.Cut(err.Error(), ":")
 		cause, _, _ = strings.Cut(cause, " from ")
 	}
+	if profile := os.Getenv("AWS_PROFILE"); profile != "" {
+		cause += " (AWS_PROFILE is " + profile + ")"
+	}
 	return fmt.Errorf("unusable credentials file %s: %s", strings.Join(files, " or "), cause)
 }

@@ -169,6 +169,10 @@ func TestFieldTTLsSurviveAReplay(t *testing.T) {
 		c.do("HINCRBY", key, "persisted", "1")
 		c.do("HEXPIRE", key, "1000", "FIELDS", "1", "extended")
 	}
+	const library = "#!lua name=%s\nredis.register_function('%[1]s', function() return %d end)"
+	for _, name := range []string{"deleted", "replaced", "same"} {
+		c.do("FUNCTION", "LOAD", fmt.Sprintf(library, name, 1))
+	}
 	c.do("HSETEX", "all-expire", "PX", "3000", "FIELDS", "1", "f", "v")
 	then := c.moment()
 	resptest.WaitFor(t, "the expiry", func() bool { return c.do("HEXISTS", "all-expire", "f").Int == 0 })
@@ -188,6 +192,15 @@ func TestFieldTTLsSurviveAReplay(t *testing.T) {
 	c.do("FLUSHALL")
 	c.wantCounts("create 2 overwrite 0 delete 0 keep 0 expired 1", "--to", then, "--yes")
 	check("a rewind")
+
+	c.do("HSET", "in-log", "expired", "5") // as if its TTL had been removed in time
+	c.do("FUNCTION", "DELETE", "deleted")
+	c.do("FUNCTION", "LOAD", "REPLACE", fmt.Sprintf(library, "replaced", 2))
+	warnings := strings.Join(c.rewind("--to", then, "--replace", "--dry-run").Warnings, "\n") + "\n"
+	nodetest.WantText(t, warnings, `"in-log", are overwritten without the fields`, "deleted or replaced since: deleted, replaced\n")
+	if r := c.rewind("--to", then, "--match", "in-*", "--dry-run"); r.Warnings != nil {
+		t.Errorf("got %q for a rewind that overwrites nothing", r.Warnings)
+	}
 }
 
 // TestJournalStartsWithTheServer rewrites the AOF of a new server, usually before its node's next periodic search for files.

@@ -17,8 +17,10 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/iotest"
+	"time"
 
 	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/lifecycle"
 
 	"codis/admin"
 	"codis/admin/backup"
@@ -178,6 +180,17 @@ func TestTheRightBackupIsThere(t *testing.T) {
 		if list := offline.list(t, url); len(list) != 2 {
 			t.Errorf("got %v, want the scheduled backup and the command's", list)
 		}
+		expired := offline.list(t, url)[1].Location
+		prefix := strings.TrimPrefix(expired, "s3://vault/")
+		nodetest.Must(t, store.SetBucketLifecycle(t.Context(), "vault", &lifecycle.Configuration{Rules: []lifecycle.Rule{{
+			ID: "old", Status: "Enabled", RuleFilter: lifecycle.Filter{Prefix: prefix},
+			Expiration: lifecycle.Expiration{Date: lifecycle.ExpirationDate{Time: time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)}},
+		}}}))
+		resptest.WaitFor(t, "the lifecycle rule", func() bool { return store.objects(prefix) == nil })
+		nextBackup(t, production.addr)
+		if list := offline.list(t, url); strings.Contains(production.run(t, 0, "backups", list[len(list)-1].Location), expired) {
+			t.Error("the expired backup is still listed")
+		}
 		g.denyDeletes.Store(false)
 		production.run(t, 0, "backup --keep 1 "+url)
 		if left := store.objects("denied/codis-"); len(left) != 3 || strings.Contains(production.run(t, 0, "info"), "pruning") {
@@ -212,6 +225,7 @@ func TestTheRightBackupIsThere(t *testing.T) {
 		} {
 			bare.with("AWS_SHARED_CREDENTIALS_FILE="+path).run(t, 1, list, "credentials file "+path, cause)
 		}
+		bare.with("AWS_SHARED_CREDENTIALS_FILE="+dir+"/profile", "AWS_PROFILE=typo").run(t, 1, list, "AWS_PROFILE is typo")
 		file("s3.env", "# the bucket\r\nAWS_ACCESS_KEY_ID="+accessKey+"\nAWS_SECRET_ACCESS_KEY=\""+secretKey+"\"\n")
 		bare.run(t, 0, list, found)
 		bare.addr = production.addr
