@@ -260,7 +260,7 @@ func TestPubSubDoesNotWaitForALapsedNode(t *testing.T) {
 	m.setLapsed("n2")
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	counts, err := r.countSubscribers(ctx, r.table.Load().Targets)
+	counts, err := r.countThrough(ctx, r.table.Load().Targets[0])
 	if got := counts[subscription{toChannel, "news"}]; got != 2 || err != nil || ctx.Err() != nil {
 		t.Errorf("got %d subscribers, error %v, timeout %v", got, err, ctx.Err())
 	}

@@ -299,6 +299,31 @@ func TestPubSubCountsAllNodes(t *testing.T) {
 	w.wantReply(":1\r\n", "PUBSUB", "NUMPAT")
 }
 
+// TestPubSubCountSurvivesFaults disturbs the master that carries the first query (COMMANDS P7).
+func TestPubSubCountSurvivesFaults(t *testing.T) {
+	t.Parallel()
+	for _, fault := range []string{"stalled", "demoted", "unanswered", "frozen node"} {
+		t.Run(fault, func(t *testing.T) {
+			t.Parallel()
+			r, servers := newCluster(t, 2, Config{})
+			table := newState(t, servers[1].Addr) // this node's loop replies only through the second master
+			dialWire(t, newRouter(t, Config{}, table)).do("SUBSCRIBE", "c")
+			switch fault {
+			case "stalled":
+				servers[0].Pause(t)
+			case "demoted":
+				servers[0].Do(t, "REPLICAOF", "127.0.0.1", fmt.Sprint(servers[1].Port))
+			case "frozen node":
+				dialAddr(t, servers[1].Addr).do("SUBSCRIBE", queryChannel)
+				fallthrough
+			case "unanswered":
+				dialAddr(t, servers[0].Addr).do("SUBSCRIBE", queryChannel)
+			}
+			dialWire(t, r).wantReply("*2\r\n"+bulk("c")+":1\r\n", "PUBSUB", "NUMSUB", "c")
+		})
+	}
+}
+
 // TestPublishToFailedMasterReturnsZero checks that PUBLISH to a failed master returns 0, while writes and transactions get an error
 // (COMMANDS P8).
 func TestPublishToFailedMasterReturnsZero(t *testing.T) {
