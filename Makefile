@@ -80,7 +80,7 @@ race-sim: ## Run the simulator's regression schedules with the race detector; SC
 # GOFLAGS applies to the node binary that the test builds. A node that detects a race writes bin/race.PID.
 race-cluster: deps ## Restart race-built nodes under load during a migration
 	rm -f bin/race.*
-	GORACE="log_path='$(CURDIR)/bin/race'" go test -exec 'env "GOFLAGS=-race $(GOFLAGS)"' $(ARGS) -run '^TestRollingRestartDuringMigration$$' ./admin/node/internal/load; \
+	GORACE="log_path='$(CURDIR)/bin/race'" GOFLAGS="-race $$GOFLAGS" go test -race=false $(ARGS) -run '^TestRollingRestartDuringMigration$$' ./admin/node/internal/load; \
 		status=$$?; ! cat bin/race.* 2>/dev/null && exit $$status
 
 compat: test-deps ## Run all tests against other server versions: SERVERS="valkey-8.1"
