@@ -16,7 +16,12 @@ export PATH := $(PATH):$(CURDIR)/bin/tools
 # Where the tests find other server versions.
 export CODIS_TEST_SERVERS ?= $(CURDIR)/bin/servers
 
-.PHONY: build package package-test demo test test-all test-long race race-sim race-cluster compat fuzz bench bench-migrate clients chaos sim sim-mutants suite lint lint-scripts fmt deps test-deps newer-server object-store generate
+# These shorten the tests. Without paths in the objects, a new clone can use the build cache. Debug information costs a tenth of the compile time,
+# and inlining a third of the client libraries'. The race detector would spend 40% of the simulator's time on the arithmetic of TLS handshakes.
+TESTFLAGS := -trimpath -gcflags=all=-dwarf=false '-gcflags=github.com/redis/...=-dwarf=false -l' '-gcflags=crypto/internal/...=-dwarf=false -race=false -d=checkptr=0'
+test test-all test-long race race-sim race-cluster sim: export GOFLAGS := $(strip $(TESTFLAGS) $(subst $(TESTFLAGS),,$(GOFLAGS)))
+
+.PHONY: test-flags build package package-test demo test test-all test-long race race-sim race-cluster compat fuzz bench bench-migrate clients chaos sim sim-mutants suite lint lint-scripts fmt deps test-deps newer-server object-store generate
 
 build: ## Build bin/codis
 	CGO_ENABLED=0 go build -ldflags "-X main.version=$(VERSION)" -o bin/codis .
@@ -135,6 +140,9 @@ lint-scripts: ## Run shellcheck, ruff, ESLint, tsc --checkJs, actionlint and hel
 	testdata/tools.sh bin/tools shellcheck
 	.ci/lint/run.sh
 	.ci/lint/chart.sh
+
+test-flags:
+	@echo "$(TESTFLAGS)"
 
 fmt:
 	gofmt -w .

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -46,21 +47,29 @@ func main() {
 // recordFile passes the results of the first stage to the second.
 const recordFile = "bin/test/first-stage.json"
 
+// largePackage is the number of test files from which a package starts first, so that it does not run alone at the end.
+const largePackage = 15
+
 func (r *runner) firstStage(patterns []string) error {
 	record := filepath.Join(r.root, recordFile)
 	if err := os.RemoveAll(record); err != nil {
 		return err
 	}
-	list, err := r.goTool(append([]string{"list", "-f", "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}"}, patterns...)...)
+	list, err := r.goTool(append([]string{"list", "-f", "{{if or .TestGoFiles .XTestGoFiles}}{{len .TestGoFiles}}:{{.ImportPath}}{{end}}"}, patterns...)...)
 	if err != nil {
 		return err
 	}
-	var jobs []job
-	for path := range strings.FieldsSeq(list) {
+	var large, others []job
+	for entry := range strings.FieldsSeq(list) {
+		count, path, _ := strings.Cut(entry, ":")
 		_, dir, _ := strings.Cut(path, "/")
-		jobs = append(jobs, job{dir: "./" + dir})
+		if files, _ := strconv.Atoi(count); files >= largePackage {
+			large = append(large, job{dir: "./" + dir})
+		} else {
+			others = append(others, job{dir: "./" + dir})
+		}
 	}
-	tests, err := r.runAll(jobs, r.processes+2) // short tests mostly wait
+	tests, err := r.runAll(append(large, others...), r.processes+2) // short tests mostly wait
 	if tests == nil {
 		return err
 	}

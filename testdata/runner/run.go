@@ -92,25 +92,39 @@ func (j job) binary() string {
 	return filepath.Join("bin/test", kind, name+".test")
 }
 
-// build compiles the test binaries that are out of date. One go command builds sibling packages only, because their names differ.
+// build compiles the test binaries that are out of date. One go command links sibling packages only, because their names differ.
+// These commands run two at a time to keep the processors busy, so their shared packages are compiled beforehand.
 func (r *runner) build(jobs []job) (err error) {
 	if r.test2json, err = r.goTool("tool", "-n", "test2json"); err != nil {
 		return err
 	}
-	commands := map[string][]string{}
+	commands, dirs := map[string][]string{}, map[bool][]string{}
 	for _, j := range jobs {
+		dirs[j.race] = append(dirs[j.race], j.dir)
 		to := filepath.Dir(j.binary()) + "/"
 		if commands[to] == nil {
 			commands[to] = []string{"test", "-c", "-vet=off", "-ldflags=-s", fmt.Sprint("-race=", j.race), "-o", to}
 		}
 		commands[to] = append(commands[to], j.dir)
 	}
-	for _, args := range commands {
-		if _, err := r.goTool(args...); err != nil {
+	for race, dirs := range dirs {
+		if _, err := r.goTool(append([]string{"list", "-export", "-test", fmt.Sprint("-race=", race)}, dirs...)...); err != nil {
 			return err
 		}
 	}
-	return nil
+	running, results := make(chan struct{}, 2), make(chan error)
+	for _, args := range commands {
+		go func() {
+			running <- struct{}{}
+			_, err := r.goTool(args...)
+			<-running
+			results <- err
+		}()
+	}
+	for range commands {
+		err = errors.Join(err, <-results)
+	}
+	return err
 }
 
 // runWithFallbacks runs a job, and then the tests that it skipped on each fallback server in turn.
