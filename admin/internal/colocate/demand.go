@@ -39,6 +39,8 @@ const (
 // errNotNow means that a demand should be retried.
 var errNotNow = errors.New("the cluster cannot add a rule now")
 
+var errCheckFailed = errors.New("a check failed")
+
 type autoRefusal struct {
 	reason error
 	until  time.Time
@@ -223,13 +225,18 @@ func (c *Controller) addAutomatic(ctx context.Context, s *topology.State, step a
 	if c.operatorActive() {
 		return nil, errNotNow
 	}
-	add, err := c.planAutomatic(ctx, s, step)
-	if err != nil && (ctx.Err() != nil || !c.mastersRespond(ctx, c.cfg.Store.State(), groupsOfRule(s, step.Rule))) {
-		return nil, errNotNow
-	}
-	if err != nil {
-		c.refuse(s, step.Rule, err, refusalExpiry)
-		return nil, err
+	add, err := c.planAutomatic(ctx, s, step, demandChecks)
+	for repeated := false; err != nil; repeated = true {
+		if ctx.Err() != nil || !c.mastersRespond(ctx, c.cfg.Store.State(), groupsOfRule(s, step.Rule)) {
+			return nil, errNotNow
+		}
+		// The only cause may be the short timeout, or a server's stall that has just ended.
+		mayPass := errors.Is(err, errUnmeasured) || errors.Is(err, errCheckFailed)
+		if repeated || !mayPass {
+			c.refuse(s, step.Rule, err, refusalExpiry)
+			return nil, err
+		}
+		add, err = c.planAutomatic(ctx, s, step, c.cfg.PreflightTimeout)
 	}
 	job, err := c.proposeAutomatic(ctx, s, add)
 	if err != nil {
@@ -242,7 +249,7 @@ func (c *Controller) addAutomatic(ctx context.Context, s *topology.State, step a
 }
 
 // planAutomatic returns the command for a step, with the best slot that passes the checks.
-func (c *Controller) planAutomatic(ctx context.Context, s *topology.State, step affinity.Step) (topology.RuleAdd, error) {
+func (c *Controller) planAutomatic(ctx context.Context, s *topology.State, step affinity.Step, checkTimeout time.Duration) (topology.RuleAdd, error) {
 	add := topology.RuleAdd{Rule: step.Rule, Replace: true, Options: topology.JobOptions{Consent: true}}
 	homes, err := c.homesFor(ctx, s, step, demandSample)
 	if err != nil {
@@ -254,12 +261,9 @@ func (c *Controller) planAutomatic(ctx context.Context, s *topology.State, step 
 	idle := *s // migrations will yield
 	idle.Jobs = maps.Clone(s.Jobs)
 	maps.DeleteFunc(idle.Jobs, func(_ uint64, j topology.Job) bool { return j.Rule == "" })
-	slot, checks := c.CheckHomes(ctx, demandChecks, &idle, add, homes)
-	if checks.Err() != nil { // the short timeout may be the only cause, so retry with the full one
-		slot, checks = c.CheckHomes(ctx, c.cfg.PreflightTimeout, &idle, add, homes)
-	}
+	slot, checks := c.CheckHomes(ctx, checkTimeout, &idle, add, homes)
 	if err := checks.Err(); err != nil {
-		return add, fmt.Errorf("a check failed: %w", err)
+		return add, fmt.Errorf("%w: %w", errCheckFailed, err)
 	}
 	add.Rule.Slot = slot
 	return add, nil

@@ -348,6 +348,24 @@ func TestAutomaticRuleOutlastsFailover(t *testing.T) {
 	a.want("DBSIZE", "100")
 }
 
+// The stalls end late in the measurement of a rule, and after its timeout. The scripts' dry runs use the other server.
+func TestStalledServerDoesNotDecideOnARule(t *testing.T) {
+	resptest.Long(t)
+	a := newAuto(t, 2, 2, "--maxmemory", "40mb")
+	for i, stall := range []time.Duration{2 * time.Second, 4 * time.Second} {
+		during := func(lines string) string {
+			a.servers[1].Pause(t)
+			time.AfterFunc(stall, func() { a.servers[1].Continue(t) })
+			return a.do(lines)
+		}
+		small, big := string(rune('a'+i))+"small:", string(rune('a'+i))+"big:"
+		a.fill(small, 100, "v")
+		a.fill(big, 110, strings.Repeat("v", 100_000))
+		nodetest.WantText(t, during(fmt.Sprintf("EVAL return(#redis.call('keys','%s*')) 1 %[1]s1", small)), "100")
+		nodetest.WantText(t, during(fmt.Sprintf("EVAL return(#redis.call('keys','%s*')) 1 %[1]s1", big)), "CROSSSLOT", "colocate-max-share")
+	}
+}
+
 func TestAutomaticRulesAreBounded(t *testing.T) {
 	a := newAuto(t, 1, 2, "--maxmemory", "20mb")
 	a.fill("big:", 60, strings.Repeat("v", 100_000))
