@@ -111,7 +111,6 @@ func TestBadInput(t *testing.T) {
 		})
 	}
 	t.Cleanup(func() {
-		_ = bystander.conn.SetDeadline(time.Now().Add(testTimeout)) // the parallel subtests may have used up the deadline
 		bystander.wantReply("$8\r\nunharmed\r\n", "GET", "bystander")
 	})
 }

@@ -24,7 +24,6 @@ var connectionKinds = map[string][]string{"RESP2": nil, "RESP3": {"HELLO 3"}, "t
 
 func dialKind(t *testing.T, r *Router, kind string) *wire {
 	w := dialWire(t, r)
-	_ = w.conn.SetDeadline(time.Now().Add(10 * time.Minute))
 	for _, line := range connectionKinds[kind] {
 		w.do(strings.Fields(line)...)
 	}
@@ -35,6 +34,7 @@ func dialKind(t *testing.T, r *Router, kind string) *wire {
 func startReader(t *testing.T, r *Router, kind string) {
 	w := dialKind(t, r, kind)
 	w.wantPart("OK", "MSET reader:0 0 reader:1 1 reader:2 2")
+	_ = w.conn.SetDeadline(time.Now().Add(10 * time.Minute))
 	var stop atomic.Bool
 	var running sync.WaitGroup
 	running.Go(func() {

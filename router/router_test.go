@@ -136,13 +136,13 @@ type wire struct {
 
 func dialWire(tb testing.TB, r *Router) *wire {
 	tb.Helper()
-	w := dialAddr(tb, r.Addr())
-	_ = w.conn.SetDeadline(time.Now().Add(testTimeout))
-	return w
+	return dialAddr(tb, r.Addr())
 }
 
+// send also renews the deadline, so that it limits one exchange instead of the whole test.
 func (w *wire) send(bytes string) {
 	w.tb.Helper()
+	_ = w.conn.SetDeadline(time.Now().Add(testTimeout))
 	if _, err := io.WriteString(w.conn, bytes); err != nil {
 		w.tb.Fatalf("send: %v", err)
 	}

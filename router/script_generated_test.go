@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"codis/raftstore/topology"
 	"codis/router/internal/scripts"
@@ -146,9 +145,6 @@ func TestGeneratedScriptsMatchRedisOrFail(t *testing.T) {
 	forms := []string{"EVAL", "EVALSHA", "function", "stateful"}
 	random, outcomes := rand.New(rand.NewPCG(*scriptSeed, 1)), map[string]int{}
 	for i := range *scriptCount {
-		for _, w := range []*wire{admin.routed, admin.plain, app.routed, app.plain} {
-			_ = w.conn.SetDeadline(time.Now().Add(testTimeout)) // the timeout applies to each script
-		}
 		admin.same("FLUSHALL")
 		admin.same(fill...)
 		g := &scriptGenerator{Rand: random, family: keyFamilies[random.IntN(len(keyFamilies))], plain: random.IntN(2) == 0}
