@@ -5,6 +5,7 @@ STATICCHECK := go run honnef.co/go/tools/cmd/staticcheck@v0.8.2
 TOOLS       := ./testdata/lab ./testdata/lab/inuse ./testdata/lab/inuse/serve ./testdata/lab/launch ./testdata/lab/ledger ./testdata/lab/ports ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/driver ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire \
 	./testdata/clients/balancer ./testdata/clients/balancer/go-client ./testdata/metricstest ./testdata/runner ./testdata/typecheck ./testdata/sim/model ./testdata/sim/network
 PACKAGES    := ./... $(TOOLS)
+SOURCES     := main.go admin migrate raftstore router testdata
 FUZZTIME    ?= 20s
 SCALE       ?= 2000000,20000000,mixed:2000000
 ARGS        ?=
@@ -128,7 +129,7 @@ suite: build deps ## Run the Redis 7.0 test suite through a node: ARGS="--source
 # go mod tidy sees a package under testdata only if a package elsewhere imports it. go vet fails if tidy has dropped a module that one needs.
 lint: ## Run gofmt, go vet and staticcheck, and check that go.mod is tidy
 	go mod tidy -diff
-	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo "not formatted: run make fmt"; exit 1; }
+	@test -z "$$(gofmt -l $(SOURCES))" || { gofmt -l $(SOURCES); echo "not formatted: run make fmt"; exit 1; }
 	go vet -tags mutants $(PACKAGES) ./testdata/sim ./testdata/kubernetes
 	$(STATICCHECK) -tags mutants $(PACKAGES) ./testdata/sim ./testdata/kubernetes
 
@@ -145,7 +146,7 @@ test-flags:
 	@echo "$(TESTFLAGS)"
 
 fmt:
-	gofmt -w .
+	gofmt -w $(SOURCES)
 
 deps: ## Unpack Redis into bin/tools unless it is installed
 	testdata/tools.sh bin/tools redis-server redis-cli redis-benchmark

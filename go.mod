@@ -2,6 +2,9 @@ module codis
 
 go 1.26.0
 
+// make release unpacks a Go toolchain there.
+ignore ./bin
+
 require (
 	github.com/KimMachineGun/automemlimit v1.0.2 // reads the cgroup memory limit and the size of RAM
 	github.com/anishathalye/porcupine v1.3.1 // tests: checks recorded histories for linearizability
