@@ -222,6 +222,7 @@ func TestSnapshotAcknowledgesBarrier(t *testing.T) {
 // TestBarrierOutlastsLongerLease checks rule L4 for a lease granted before the lease setting was lowered.
 func TestBarrierOutlastsLongerLease(t *testing.T) {
 	resptest.Race(t)
+	resptest.Long(t)
 	t.Parallel()
 	c := newLeased(t, 3, 4*time.Second, nil)
 	leader := leaderOf(t, c.nodes)

@@ -34,6 +34,7 @@ func TestRestartedNodeIsReached(t *testing.T) {
 // TestLaggardWithFullDisk checks that when the follower in a two-voter cluster has a full disk, the leader keeps leading and names
 // the cause in its status and errors. An election would fail, because the follower cannot store a term.
 func TestLaggardWithFullDisk(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	nodes := newCluster(t, 2)
 	leader := leaderOf(t, nodes)

@@ -123,6 +123,7 @@ var variadicArgs = flag.Int("variadic-args", 4000, "the number of arguments in T
 // TestVariadicCommands sends every variadic command with many equal and many distinct arguments. Each must get a reply and release
 // its memory. The server is set up to reject them all, because Redis itself needs quadratic time for some.
 func TestVariadicCommands(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	reject := fakeScript{command: func(conn net.Conn, args []string) bool {
 		return strings.HasSuffix(strings.ToLower(args[0]), "subscribe") && !strings.HasPrefix(args[1], replyChannel) ||

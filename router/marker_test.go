@@ -213,6 +213,7 @@ func TestMarkedRepliesAtEverySplit(t *testing.T) {
 }
 
 func TestOversizedMarkedReplyIsDropped(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	r, _ := newCluster(t, 1, Config{Loops: 1}, "node-memory-limit", "16mb")
 	startReader(t, r, "RESP2")

@@ -86,6 +86,7 @@ func TestLargeReplyIsWholeOrAnError(t *testing.T) {
 
 // TestLargeRepliesSurviveTopologyChanges checks that every reply is intact during migrations, switchovers and connection failures.
 func TestLargeRepliesSurviveTopologyChanges(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	n := newPromoter(t, Config{Loops: 1})
 	var stop atomic.Bool

@@ -180,6 +180,7 @@ func TestGuardMasterWithData(t *testing.T) {
 // resynchronization.
 func TestGuardIsRestored(t *testing.T) {
 	resptest.Race(t)
+	resptest.Long(t)
 	t.Parallel()
 	needsACL(t)
 	c := newCluster(t, clusterSpec{replicas: 2})

@@ -59,6 +59,7 @@ func (c *cluster) fill(command, key string, n int, element string) {
 }
 
 func TestRewindModes(t *testing.T) {
+	resptest.Long(t)
 	t.Parallel()
 	c := newCluster(t, 2, 0)
 	c.do("MSET", "order:deleted", "old", "order:changed", "old", "order:same", "old", "order:ttl", "old", "cart:deleted", "old")

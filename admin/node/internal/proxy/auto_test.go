@@ -145,6 +145,7 @@ func TestAutomaticRulesStartNarrow(t *testing.T) {
 }
 
 func TestScriptsGetTheirRulesBeforeTheyRun(t *testing.T) {
+	resptest.Long(t)
 	resptest.Needs(t, 7, 0)
 	a := newAuto(t, 1, 3)
 	a.fill("job:", 30, "payload")
