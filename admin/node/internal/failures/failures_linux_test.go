@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"codis/admin/node/internal/nodetest"
+	"codis/migrate/fence"
 	"codis/router/resp"
 	"codis/router/resp/resptest"
 	"codis/testdata/chaos/wire"
@@ -54,6 +55,9 @@ var failures = []failure{
 	}},
 	{name: "group dies", run: func(c *cluster) {
 		c.replica.Kill()
+		// If the master were ahead only by a few deletions, the leader might ask an operator which copy is newer.
+		last := c.master.Do(c.T, "GET", fence.HeartbeatKey)
+		resptest.WaitFor(c.T, "a heartbeat that the replica lacks", func() bool { return c.master.Do(c.T, "GET", fence.HeartbeatKey) != last })
 		c.master.Kill()
 		c.await("errors", 3, func(w *worker) bool { return w.name == "pipeline" && w.group == 1 })
 		c.await("rounds", 3, isSpared)
