@@ -227,7 +227,7 @@ func (c *Controller) addAutomatic(ctx context.Context, s *topology.State, step a
 	}
 	add, err := c.planAutomatic(ctx, s, step, demandChecks)
 	for repeated := false; err != nil; repeated = true {
-		if ctx.Err() != nil || !c.mastersRespond(ctx, c.cfg.Store.State(), groupsOfRule(s, step.Rule)) {
+		if ctx.Err() != nil || !c.mastersRespond(ctx, s, groupsOfRule(s, step.Rule)) || !sameGroups(s, c.cfg.Store.State()) {
 			return nil, errNotNow
 		}
 		// The only cause may be the short timeout, or a server's stall that has just ended.
@@ -354,6 +354,11 @@ func (c *Controller) recentJobs(s *topology.State, now time.Time) int {
 		}
 	}
 	return n
+}
+
+// sameGroups reports whether no group has changed between two states, as one does in a switchover.
+func sameGroups(a, b *topology.State) bool {
+	return maps.EqualFunc(a.Groups, b.Groups, func(a, b topology.Group) bool { return a.Epoch == b.Epoch })
 }
 
 // mastersRespond reports whether each of the groups has a master that responds, has been probed and is not being replaced.

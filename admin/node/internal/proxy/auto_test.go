@@ -349,6 +349,27 @@ func TestAutomaticRuleOutlastsFailover(t *testing.T) {
 	a.want("DBSIZE", "100")
 }
 
+func TestAutomaticRuleOutlastsSwitchover(t *testing.T) {
+	resptest.Long(t)
+	t.Parallel()
+	pair := nodetest.AddrsOf(nodetest.Replicated(t, 1))
+	a := &auto{t: t, Cluster: nodetest.NewCluster(t, 1, pair, []string{resptest.StartRedis(t).Addr})}
+	a.addr = a.Addr(0)
+	nodetest.RelaxTimeouts(t, a.addr)
+	a.fill("other:", 3000, "v") // too many for a rule that pins the database
+	for i := range 12 {
+		nodetest.WaitText(t, a.addr, "CODIS.GROUPS", "failover yes")
+		from, to := resptest.Tag(i), resptest.Tag(1023-i)
+		a.want(fmt.Sprintf("MSET %s 1 %s 2", from, to), "OK")
+		reply := make(chan string, 1)
+		time.AfterFunc(time.Duration(i)*2*time.Millisecond, func() { reply <- a.do("RENAME " + from + " " + to) })
+		nodetest.Promote(t, a.addr, pair[1-i%2])
+		if got := <-reply; got != "OK" {
+			t.Fatalf("switchover %d: RENAME got %s", i, got)
+		}
+	}
+}
+
 // The stalls end late in the measurement of a rule, and after its timeout. The scripts' dry runs use the other server.
 func TestStalledServerDoesNotDecideOnARule(t *testing.T) {
 	resptest.Long(t)
