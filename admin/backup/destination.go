@@ -49,7 +49,7 @@ func isRemoteDir(dir string) bool {
 
 // files returns the names and the total size of the files of the backup in c.Dir.
 func (c Config) files() (names []string, bytes int64) {
-	entries, _ := os.ReadDir(c.Dir) // it has just been verified
+	entries, _ := os.ReadDir(c.Dir) // an unreadable directory counts as empty
 	for _, e := range entries {
 		if info, err := e.Info(); err == nil {
 			names, bytes = append(names, e.Name()), bytes+info.Size()

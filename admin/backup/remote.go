@@ -81,7 +81,7 @@ func listRemote(ctx context.Context, found []remoteBackup) []Listed {
 	for i, b := range found {
 		running <- struct{}{}
 		all.Go(func() {
-			list[i] = describeBackup(b.String(), func(name string) ([]byte, error) { return b.Read(ctx, name) })
+			list[i] = describeBackup(b.String(), b.names, func(name string) ([]byte, error) { return b.Read(ctx, name) })
 			<-running
 		})
 	}
@@ -148,16 +148,17 @@ func (c Config) takeRemote(ctx context.Context) (t Taken, err error) {
 		t.Unpruned = err.Error()
 	}
 	c.Dir, older = folder.String(), slices.DeleteFunc(older, remoteBackup.incomplete)
+	list := listRemote(ctx, older)
 	if c.Scheduled { // a command may reach another store under the same URL
-		t.Deleted = c.vanished(ctx, folder)
+		t.Deleted = c.vanished(ctx, folder, list)
 	}
-	c.prune(ctx, &t, cluster, listRemote(ctx, older), func(i int) error { return older[i].remove(ctx, cluster) })
+	c.prune(ctx, &t, cluster, list, func(i int) error { return older[i].remove(ctx, cluster) })
 	return t, nil
 }
 
-// vanished returns the recorded backups in a folder that an operator or a lifecycle rule has deleted. It reads the record before the
+// vanished returns the recorded backups in a folder that an operator or a lifecycle rule has deleted, wholly or in part. It reads the record before the
 // folder, so that a backup that completes meanwhile is not among them. After an error, the next backup tries again.
-func (c Config) vanished(ctx context.Context, folder bucket.Folder) (locations []string) {
+func (c Config) vanished(ctx context.Context, folder bucket.Folder, older []Listed) (locations []string) {
 	var recorded admin.Backups
 	if c.call(ctx, &recorded, "CODIS.BACKUPS") != nil {
 		return nil
@@ -171,7 +172,9 @@ func (c Config) vanished(ctx context.Context, folder bucket.Folder) (locations [
 		stored[b.String()] = b.complete()
 	}
 	for _, b := range recorded.Backups {
-		if b.State != "gone" && (topology.Backup{Location: b.Location}).IsIn(folder.String()) && !stored[b.Location] {
+		// A protected backup stays recorded, because its remaining files may be the only copy of their data.
+		damaged := !b.Protected && slices.ContainsFunc(older, func(o Listed) bool { return o.Location == b.Location && o.lacksFile() })
+		if b.State != "gone" && (topology.Backup{Location: b.Location}).IsIn(folder.String()) && (damaged || !stored[b.Location]) {
 			locations = append(locations, b.Location)
 		}
 	}
@@ -300,6 +303,9 @@ func (c Config) chooseRemote(ctx context.Context, cluster string) (remoteBackup,
 	at, ok := choose(list, cluster)
 	if !ok {
 		return remoteBackup{}, cmp.Or(ctx.Err(), fmt.Errorf("%s has backups of several clusters, or unreadable ones: %s", c.Dir, candidates(c.Dir, list)))
+	}
+	if list[at].lacksFile() {
+		return remoteBackup{}, fmt.Errorf("cannot use %s; name another backup", list[at])
 	}
 	for _, older := range list[at+1:] {
 		if older.ClusterID == list[at].ClusterID && hasShrunk(older.size(), list[at].size()) {

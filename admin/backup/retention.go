@@ -119,7 +119,9 @@ func (c Config) prune(ctx context.Context, t *Taken, cluster string, older []Lis
 		switch {
 		case c.Keep == 0 || cluster == "" || b.ClusterID != cluster || protected[filepath.Base(b.Location)]:
 		case kept < c.Keep && (bucket.IsURL(c.Dir) || !Began(b.Location).Before(c.Expired)):
-			kept++
+			if !b.lacksFile() {
+				kept++
+			}
 		default:
 			surplus = append(surplus, i)
 		}

@@ -40,8 +40,11 @@ func (b Listed) String() string {
 	return fmt.Sprintf("%s (%d keys, cluster %s at %s)", b.Location, b.Keys, b.ClusterID, strings.Join(b.Nodes[:min(3, len(b.Nodes))], ", "))
 }
 
-// describeBackup reads the description of a backup with a function that returns its files.
-func describeBackup(location string, read func(name string) ([]byte, error)) Listed {
+// lacksFile distinguishes a damaged backup from one whose description cannot be read at the moment.
+func (b Listed) lacksFile() bool { return b.Error != "" && b.ClusterID != "" }
+
+// describeBackup reads the description of a backup, given the names of its files and a function that returns one.
+func describeBackup(location string, names []string, read func(name string) ([]byte, error)) Listed {
 	decode := func(name string, v any) error {
 		text, err := read(name)
 		return cmp.Or(err, textfile.UnmarshalJSON(text, v))
@@ -58,6 +61,9 @@ func describeBackup(location string, read func(name string) ([]byte, error)) Lis
 	if decode(manifestFile, &m) == nil && !slices.Contains(m.Files, nil) {
 		for _, f := range m.Files {
 			b.At, b.Keys, b.Bytes = m.Created.UnixMilli(), b.Keys+f.Keys, b.Bytes+f.Bytes
+			if !slices.Contains(names, rdbName(f.Group)) {
+				b.Error = rdbName(f.Group) + " is missing"
+			}
 		}
 	}
 	return b
@@ -65,7 +71,8 @@ func describeBackup(location string, read func(name string) ([]byte, error)) Lis
 
 // listed describes the backup in the directory c.Dir.
 func (c Config) listed() Listed {
-	return describeBackup(c.Dir, func(name string) ([]byte, error) { return os.ReadFile(c.path(name)) })
+	names, _ := c.files()
+	return describeBackup(c.Dir, names, func(name string) ([]byte, error) { return os.ReadFile(c.path(name)) })
 }
 
 // List returns the complete backups in the directory or at the URL c.Dir, by descending name, which puts the newest of a series first.

@@ -197,6 +197,21 @@ func TestTheRightBackupIsThere(t *testing.T) {
 			t.Errorf("got %v, want one backup and no notice", left)
 		}
 	})
+	t.Run("a file is deleted", func(t *testing.T) {
+		const url = "s3://vault/denied"
+		production.run(t, 0, "backup "+url)
+		list := offline.list(t, url)
+		damaged, intact := list[0].Location, list[1].Location
+		nodetest.Must(t, store.RemoveObject(t.Context(), "vault", strings.TrimPrefix(damaged, "s3://vault/")+"/group-1.rdb", minio.RemoveObjectOptions{}))
+		offline.run(t, 0, "backups "+url, damaged+" (group-1.rdb is missing)")
+		production.run(t, 1, "rewind --dry-run --from "+url, damaged+" (group-1.rdb is missing)")
+		production.run(t, 0, "backup --keep 2 "+url)
+		offline.run(t, 0, "backups "+url, intact)
+		nextBackup(t, production.addr)
+		if strings.Contains(production.run(t, 0, "backups"), damaged) {
+			t.Error("the damaged backup is still listed")
+		}
+	})
 	t.Run("only the endpoint changes", func(t *testing.T) {
 		before := newestIn(t, production, "s3://")
 		production.run(t, 0, "config set backup-endpoint http://"+store.addr)
