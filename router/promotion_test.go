@@ -3,6 +3,7 @@ package router
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -56,10 +57,11 @@ func (n *promoter) waitCaughtUp() {
 	})
 }
 
-// connected returns the number of this router's data connections to a server.
-func (n *promoter) connected(server *resptest.Server) int {
+// connections returns the CLIENT LIST lines of this router's data connections to a server.
+func (n *promoter) connections(server *resptest.Server) []string {
 	n.tb.Helper()
-	return strings.Count(server.Do(n.tb, "CLIENT", "LIST"), "name="+n.r.connName())
+	lines := strings.Split(server.Do(n.tb, "CLIENT", "LIST"), "\n")
+	return slices.DeleteFunc(lines, func(line string) bool { return !strings.Contains(line, "name="+n.r.connName()) })
 }
 
 // TestF3PromotionPausesGroup checks that every request that needs the group waits and is then served by the new master, while other
@@ -169,11 +171,16 @@ func TestF3FailoverAbandonsTheOldMaster(t *testing.T) {
 	held.wantNext(":10\r\n")
 	w.wantReply("$2\r\n10\r\n", "GET", keys[0])
 	n.master.Continue(t)
-	resptest.WaitFor(t, "what was being opened is closed", func() bool { return n.connected(n.master) == 0 })
+	// The loop that saw the timeout pings the server, which can serve reads again as a replica.
+	onlyProbed := func() bool {
+		conns := n.connections(n.master)
+		return len(conns) == 1 && strings.Contains(conns[0], " cmd=ping ")
+	}
+	resptest.WaitFor(t, "what was being opened is closed", onlyProbed)
 	w.wantReply(":11\r\n", "INCR", keys[0])
 	late.wantReply("$2\r\n11\r\n", "GET", keys[0])
-	if got := n.connected(n.master); got != 0 {
-		t.Errorf("the old master has %d connections of this node", got)
+	if !onlyProbed() {
+		t.Errorf("this node still uses the old master: %q", n.connections(n.master))
 	}
 	n.waitAcked()
 	waitInflight(t, n.r, 0)
