@@ -199,13 +199,7 @@ func TestSnapshotAcknowledgesBarrier(t *testing.T) {
 	missed := away.raft.LastIndex()
 	away.kill()
 	epoch := c.hold(leader)
-	for range 60 {
-		c.hold(leader)
-	}
-	resptest.WaitFor(t, "the log to be cut", func() bool {
-		first, err := leader.logs.FirstIndex()
-		return err == nil && first > missed+1
-	})
+	compactPast(t, leader, missed+1)
 	away.open()
 	c.route(away)
 	// A lease does not imply the snapshot, which Raft's backoff can delay for longer than a barrier waits.

@@ -236,13 +236,7 @@ func TestCatchUpFromSnapshot(t *testing.T) {
 	away := others(members, leader)[0]
 	missed := away.raft.LastIndex()
 	away.kill()
-	for i := range 80 {
-		mustPropose(t, leader, setting(i+1))
-	}
-	resptest.WaitFor(t, "the log to be cut", func() bool {
-		first, err := leader.logs.FirstIndex()
-		return err == nil && first > missed+1
-	})
+	compactPast(t, leader, missed+1)
 	away.open()
 	resptest.WaitFor(t, "the node that was away to catch up", func() bool { return away.State().Epoch == leader.State().Epoch })
 	joiner.open()

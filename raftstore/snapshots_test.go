@@ -18,6 +18,17 @@ func withSnapshots(cfg *Config) {
 	cfg.SnapshotThreshold, cfg.TrailingLogs, cfg.SnapshotInterval = 8, 2, 10*time.Millisecond
 }
 
+// compactPast proposes changes until the leader's log no longer has the entry at index. That takes two snapshots, and any fixed number
+// of changes may fall into one.
+func compactPast(t *testing.T, leader *node, index uint64) {
+	t.Helper()
+	resptest.WaitFor(t, "the log to be compacted", func() bool {
+		mustPropose(t, leader, setting(int(leader.State().Epoch)+1))
+		first, err := leader.logs.FirstIndex()
+		return err == nil && first > index
+	})
+}
+
 // snapshotsOf returns a node's snapshot directories, newest last.
 func snapshotsOf(t *testing.T, n *node) []string {
 	t.Helper()
