@@ -14,7 +14,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -42,6 +41,7 @@ func testConfig(tb testing.TB, id string) Config {
 	cfg := DefaultConfig()
 	cfg.ID, cfg.Dir = id, filepath.Join(tb.TempDir(), id)
 	cfg.PeerAddr, cfg.Version, cfg.Secret = freeAddr(tb), "1.0", "hush"
+	cfg.Network = new(resptest.Network)
 	cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaseTimeout = 5*time.Second, 5*time.Second, 5*time.Second
 	cfg.PeerTimeout, cfg.ReconcileInterval = 5*time.Second, 100*time.Millisecond
 	cfg.RetryMin, cfg.RetryMax = 10*time.Millisecond, 200*time.Millisecond
@@ -92,12 +92,7 @@ func (n *node) listen() {
 // open opens the store, and fails the test on error.
 func (n *node) open() *node {
 	n.tb.Helper()
-	var err error
-	resptest.WaitFor(n.tb, "the peer port", func() bool { // see resptest.Listen
-		err = n.tryOpen()
-		return !errors.Is(err, syscall.EADDRINUSE)
-	})
-	if err != nil {
+	if err := n.tryOpen(); err != nil {
 		n.tb.Fatalf("open %s: %v", n.cfg.ID, err)
 	}
 	return n

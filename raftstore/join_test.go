@@ -54,7 +54,7 @@ func TestBadConfig(t *testing.T) {
 		"bad join":       {func(cfg *Config) { cfg.Join = []string{"x"} }, "join address"},
 		"long lease":     {func(cfg *Config) { cfg.LeaseTimeout = time.Hour }, "lease 1h0m0s <= heartbeat"},
 		"bad version":    {func(cfg *Config) { cfg.Version = "a b" }, "version"},
-		"port in use":    {func(cfg *Config) { cfg.PeerAddr = cfg.ClientAdvertise }, "address already in use"},
+		"port in use":    {func(cfg *Config) { cfg.PeerAddr, cfg.Network = cfg.ClientAdvertise, nil }, "address already in use"},
 	} {
 		n := newNode(t, "n1")
 		c.change(&n.cfg)

@@ -102,9 +102,11 @@ func (n *Node) onStop(name string, do func(context.Context) error) {
 }
 
 // Start starts a node. It returns once the node accepts clients, which may be before it has joined its cluster. If Start succeeds,
-// the caller must call Close.
+// the caller must call Close. The node uses the network of ctx.
 func Start(ctx context.Context, cfg config.Config, log *slog.Logger) (*Node, error) {
-	return system.Start(ctx, cfg, log)
+	on := system
+	on.Network = resp.NetworkOf(ctx)
+	return on.Start(ctx, cfg, log)
 }
 
 // Start is like the function Start, on this platform.
@@ -220,7 +222,7 @@ func (n *Node) startStore(ctx context.Context, p *config.Ports) error {
 		return mayBootstrap
 	}
 	c.NeverBootstrap = mayBootstrap != nil && n.Config.Generated()
-	p.Peer.Close() // raftstore binds this address next
+	p.Peer.Close() // raftstore dials this address to detect a copy of the node, and then binds it
 	store, err := raftstore.Open(ctx, c)
 	if err != nil {
 		return err

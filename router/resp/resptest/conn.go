@@ -2,10 +2,8 @@ package resptest
 
 import (
 	"context"
-	"errors"
 	"io"
 	"net"
-	"syscall"
 	"testing"
 
 	"codis/router/resp"
@@ -37,12 +35,7 @@ func Do(tb testing.TB, c *resp.Client, args ...string) resp.Reply {
 // Listen opens a listener that is closed when the test ends.
 func Listen(tb testing.TB, network, addr string) net.Listener {
 	tb.Helper()
-	var ln net.Listener
-	var err error
-	WaitFor(tb, addr+" to be free", func() bool { // a child process of another test holds a closed listener until it calls exec
-		ln, err = net.Listen(network, addr)
-		return !errors.Is(err, syscall.EADDRINUSE)
-	})
+	ln, err := new(Network).Listen(context.Background(), network, addr)
 	if err != nil {
 		tb.Fatal(err)
 	}

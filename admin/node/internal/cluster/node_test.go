@@ -155,6 +155,18 @@ func TestBadSocketFailsBeforeBootstrap(t *testing.T) {
 	}
 }
 
+// TestStartWhileAChildHoldsThePorts covers the time between fork and exec in a parallel test; see resptest.Network.
+func TestStartWhileAChildHoldsThePorts(t *testing.T) {
+	t.Parallel()
+	cfg := nodetest.NewConfig(t)
+	for i, addr := range []string{cfg.Addr, cfg.PeerAddr, cfg.HTTPAddr} {
+		held := resptest.Listen(t, "tcp", addr)
+		time.AfterFunc(time.Duration(i+1)*100*time.Millisecond, func() { held.Close() })
+	}
+	c := nodetest.NewClusterOf(t, cfg)
+	nodetest.WaitText(t, c.Addr(0), "CODIS.NODES", "addr "+cfg.Addr+" ")
+}
+
 func TestPortZero(t *testing.T) {
 	t.Parallel()
 	cfg := nodetest.NewConfig(t)

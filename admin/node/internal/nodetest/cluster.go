@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -83,16 +82,16 @@ func (c *Cluster) Start(i int) {
 // Launch starts a node without waiting. A restarted node keeps its ports.
 func (c *Cluster) Launch(i int) {
 	c.TB.Helper()
-	// A node closes and reopens its peer port at startup. A server that another test forks meanwhile holds the port until its exec.
-	WaitFor(c.TB, "the peer port", func() error {
-		started, err := node.Start(c.TB.Context(), c.Configs[i], Logger(c.TB, c.Configs[i].ID))
-		if err == nil {
-			c.Nodes[i], c.Configs[i] = started, started.Config
-		} else if !errors.Is(err, syscall.EADDRINUSE) {
-			c.TB.Fatalf("start node %d: %v", i+1, err)
-		}
-		return err
-	})
+	started, err := start(c.TB, c.Configs[i])
+	if err != nil {
+		c.TB.Fatalf("start node %d: %v", i+1, err)
+	}
+	c.Nodes[i], c.Configs[i] = started, started.Config
+}
+
+// start starts a node in the test's process. Even a new node needs resptest.Network, because it closes and reopens its peer port.
+func start(tb testing.TB, cfg config.Config) (*node.Node, error) {
+	return node.Start(resp.WithNetwork(tb.Context(), new(resptest.Network)), cfg, Logger(tb, cfg.ID))
 }
 
 // WaitReady waits until node i is ready for clients.
@@ -148,7 +147,7 @@ func (c *Cluster) Join(cfg config.Config) error {
 	if i > 0 {
 		cfg.Join = []string{c.Addr(i - 1)}
 	}
-	n, err := node.Start(c.TB.Context(), cfg, Logger(c.TB, cfg.ID))
+	n, err := start(c.TB, cfg)
 	if err != nil {
 		return err
 	}
@@ -168,7 +167,7 @@ func NewClusterOf(tb testing.TB, cfg config.Config) *Cluster {
 
 // StartNode starts a node in the test's process without waiting for it, and stops it when the test ends.
 func StartNode(tb testing.TB, cfg config.Config) (*node.Node, error) {
-	n, err := node.Start(tb.Context(), cfg, Logger(tb, cfg.ID))
+	n, err := start(tb, cfg)
 	if err == nil {
 		tb.Cleanup((&Cluster{TB: tb, Nodes: []*node.Node{n}}).stopAll)
 	}
