@@ -328,8 +328,11 @@ func expiryScenario(t *testing.T, x *mutant) (wrong string) {
 	return ""
 }
 
+// stoppedClock keeps a cached reply valid and its key hot, however slowly a test runs.
+func stoppedClock() int64 { return 1 }
+
 func writeScenario(t *testing.T, x *mutant) (wrong string) {
-	w, _ := newCached(t, x, func() int64 { return 1 })
+	w, _ := newCached(t, x, stoppedClock)
 	w.do("SET", "k", "new")
 	if got := w.do("GET", "k"); got != bulk("new") {
 		return fmt.Sprintf("got %q after a write through the same node", got)
@@ -339,12 +342,12 @@ func writeScenario(t *testing.T, x *mutant) (wrong string) {
 
 // migrationScenario reads a key whose new value exists only on the migration's target.
 func migrationScenario(t *testing.T, x *mutant) (wrong string) {
-	m := newMover(t, x.config(Config{Loops: 1}), hotSettings...)
+	m := newMover(t, x.config(Config{Loops: 1, Clock: stoppedClock}), hotSettings...)
+	x.activate(m.r) // it must see the cached reply in a round before the table changes
 	key := m.keys(1, "k")[0]
 	w := dialWire(t, m.r)
 	w.do("SET", key, "old")
 	untilCached(t, m.r, w, "GET", key)
-	x.activate(m.r)
 	m.hold()
 	m.waitAcked()
 	m.servers[1].Do(t, "SET", key, "new")
@@ -357,12 +360,12 @@ func migrationScenario(t *testing.T, x *mutant) (wrong string) {
 }
 
 func newMasterScenario(t *testing.T, x *mutant) (wrong string) {
-	n := newPromoter(t, x.config(Config{Loops: 1}), hotSettings...)
+	n := newPromoter(t, x.config(Config{Loops: 1, Clock: stoppedClock}), hotSettings...)
+	x.activate(n.r)
 	key := keysOf(n.r, 1, 1, "k")[0]
 	w := dialWire(t, n.r)
 	w.do("SET", key, "old")
 	untilCached(t, n.r, w, "GET", key)
-	x.activate(n.r)
 	n.begin(topology.PromotionSwitchover)
 	n.waitAcked()
 	n.waitCaughtUp()
