@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -116,31 +117,34 @@ func (p RestorePlan) check(s *topology.State, begin topology.LayoutSet) error {
 // tlsSettings returns the changes to the backend-tls settings. A cluster that has any of them keeps them. Otherwise it gets those
 // of the backup, adapted to the nodes' files.
 func (p RestorePlan) tlsSettings(v fleet.View, done *Notes) (changes []topology.SettingSet, err error) {
+	const setTLSFirst = "first set backend-tls and backend-tls-ca-cert-file on this cluster"
 	settings := maps.Clone(p.Settings)
 	if slices.ContainsFunc(sortedKeys(v.State.Settings), isTLSSetting) || topology.Settings(settings).Text("backend-tls") == "no" {
 		return nil, nil
 	}
 	var without, authorities []string
 	for _, node := range sortedKeys(v.Reports) {
-		if files := v.Reports[node].TLS; files.Cert != "" && files.CA != "" {
-			authorities = append(authorities, files.CA)
+		if files := v.Reports[node].TLS; files.Cert != "" {
+			authorities = append(authorities, cmp.Or(files.CA, settings["backend-tls-ca-cert-file"]))
 		} else if v.Reports[node].Capacity > 0 {
 			without = append(without, node)
 		}
 	}
 	switch {
 	case authorities == nil:
-		done.Addf("warning: the backup's cluster used backend-tls, but these nodes have no --tls-cert-file and --tls-ca-cert-file, so their servers run without TLS")
+		done.Addf("warning: the backup's cluster used backend-tls, but these nodes have no --tls-cert-file, so their servers run without TLS")
 		return nil, nil
 	case without != nil && settings["backend-tls"] == "yes":
 		return nil, operation.Refuse(topology.CodeBadArg, "start all nodes with --tls-cert-file, --tls-key-file and --tls-ca-cert-file",
 			"the backup has backend-tls yes, but node %s has no certificate for its servers", without[0])
+	case slices.Contains(authorities, ""):
+		return nil, operation.Refuse(topology.CodeBadArg, setTLSFirst, "the backup's cluster used backend-tls, but a node has no CA certificate for its servers")
 	case len(slices.Compact(authorities)) == 1: // replicas verify their masters with this file, so it is valid for every server
 		settings["backend-tls-ca-cert-file"] = authorities[0]
 	}
 	files := secure.ToServers(topology.Settings(settings).Text).Files
 	if err := (secure.Client{On: true, Files: secure.Files{CA: files.CA}}).Check(); err != nil {
-		return nil, operation.Refuse(topology.CodeBadArg, "first set backend-tls and backend-tls-ca-cert-file on this cluster", "the backup's backend-tls-ca-cert-file is unusable: %v", err)
+		return nil, operation.Refuse(topology.CodeBadArg, setTLSFirst, "the backup's backend-tls-ca-cert-file is unusable: %v", err)
 	}
 	if (secure.Client{On: true, Files: files}).Check() != nil { // managed servers require no client certificate
 		delete(settings, "backend-tls-cert-file")

@@ -94,11 +94,22 @@ func TestRestoreWithTLSAndPasswords(t *testing.T) {
 	fill(t, old.dial("", "client"), 300, 10)
 	old.run("backup", secured)
 	old.destroy()
+	same := startProtected(t, 1, secure.Files{Cert: lost.Cert, Key: lost.Key}) // only the backup's settings name the CA
+	same.run("restore", secured, "--replicas", "0")
+	same.wantRestored("yes")
+	same.destroy()
 	for _, path := range []string{lost.CA, lost.Cert, lost.Key} {
 		nodetest.Must(t, os.Remove(path))
 	}
 
-	c := startProtected(t, 2, files)
+	c := startProtected(t, 1, secure.Files{Cert: files.Cert, Key: files.Key})
+	nodetest.WantExit(t, 2, "first set backend-tls and backend-tls-ca-cert-file", c.args("restore", secured, "--replicas", "0")...)
+	c.run("config", "set", "backend-tls", "yes", "backend-tls-ca-cert-file", files.CA)
+	c.run("restore", secured, "--replicas", "0")
+	c.wantRestored("yes")
+	c.destroy()
+
+	c = startProtected(t, 2, files)
 	nodetest.WantExit(t, 1, "NOPERM", "restore", secured, "--addr", c.nodes[0].Addr, "--password", "client")
 	if out := c.run("restore", secured, "--groups", "2"); strings.Contains(out, "warning") {
 		t.Error("the restore onto nodes with new certificates has a warning")
