@@ -95,7 +95,7 @@ func (o *Ops) retentionLoss(ctx context.Context, who Caller, settings []topology
 				return b.Protected() || b.FormerEndpoint || !b.IsIn(was.Text("backup-to"))
 			})
 			if n := len(stored) + 1 - is.Int(one.Name); n > 0 && len(stored) > 0 {
-				notes = append(notes, fmt.Sprintf("the next backup deletes the %d oldest ones", n))
+				notes = append(notes, fmt.Sprintf("the next backup deletes %d of the stored backups, oldest first", n))
 			}
 		case one.Name == "kept-copy-max-bytes" && is.Bytes(one.Name) > 0:
 			found := o.journals(ctx)

@@ -253,7 +253,7 @@ func (m *managedRestore) connect(ctx context.Context, status admin.RestoreStatus
 	return nil
 }
 
-const unencrypted = "warning: this machine has no server certificate, so it sends the data to the servers without TLS; to encrypt it, pass a node's certificate with --cert and --key"
+const unencrypted = "warning: this command has no server certificate, so it sends the data to the servers without TLS; to encrypt it, pass a node's certificate with --cert and --key"
 
 // chooseFiles sets c.tls.Files to TLS files that are usable on this machine, since the cluster's settings may name files that only the
 // nodes have. This process presents the certificate when it acts as the servers' master, so it must be a server certificate. If this

@@ -41,7 +41,7 @@ func (e expiredFields) warning() string {
 	if keys.Count == 0 {
 		return ""
 	}
-	return fmt.Sprintf("warning: %d hashes, such as %s, are overwritten without the fields whose former TTL has passed, even if that TTL has been extended or removed since",
+	return fmt.Sprintf("warning: hashes (%d in total), such as %s, are overwritten without the fields whose former TTL has passed, even if that TTL has been extended or removed since",
 		keys.Count, strings.Join(keys.Examples, ", "))
 }
 
