@@ -192,7 +192,7 @@ func (c Config) removeInterrupted(ctx context.Context, folder bucket.Folder, clu
 		}
 		superseded := c.Scheduled && !lock.Manual
 		timedOut := time.Since(Began(b.String())) > uploadLimit
-		if lock.ClusterID == cluster && (superseded || timedOut) {
+		if lock.ClusterID == cluster && superseded || continues(cluster, lock.ClusterID) && timedOut {
 			b.names = append(b.names, lock.Files...)
 			_ = b.remove(ctx, cluster)
 		}
@@ -308,7 +308,7 @@ func (c Config) chooseRemote(ctx context.Context, cluster string) (remoteBackup,
 		return remoteBackup{}, fmt.Errorf("cannot use %s; name another backup", list[at])
 	}
 	for _, older := range list[at+1:] {
-		if older.ClusterID == list[at].ClusterID && hasShrunk(older.size(), list[at].size()) {
+		if continues(list[at].ClusterID, older.ClusterID) && hasShrunk(older.size(), list[at].size()) {
 			c.reportf("warning: the newest backup has %d keys, and less than half of the data in %s", list[at].Keys, older)
 			break
 		}

@@ -108,7 +108,7 @@ func (c Config) prune(ctx context.Context, t *Taken, cluster string, older []Lis
 	if warning := SharingWarning(older, cluster); warning != "" {
 		t.Notes = append(t.Notes, warning)
 	}
-	protected, err := c.protect(ctx, t)
+	protection, err := c.protect(ctx, t)
 	if err != nil {
 		t.Notes = append(t.Notes, fmt.Sprintf("warning: no backup was deleted, because the cluster did not list the protected ones: %v", err))
 		return
@@ -116,8 +116,11 @@ func (c Config) prune(ctx context.Context, t *Taken, cluster string, older []Lis
 	var surplus []int
 	kept := 1
 	for i, b := range older {
+		protected, recorded := protection[filepath.Base(b.Location)]
+		// An unrecorded backup under a former ID may have writes that the recovery has lost.
+		own := b.ClusterID == cluster || recorded && continues(cluster, b.ClusterID)
 		switch {
-		case c.Keep == 0 || cluster == "" || b.ClusterID != cluster || protected[filepath.Base(b.Location)]:
+		case c.Keep == 0 || cluster == "" || !own || protected:
 		case kept < c.Keep && (bucket.IsURL(c.Dir) || !Began(b.Location).Before(c.Expired)):
 			if !b.lacksFile() {
 				kept++
@@ -141,8 +144,8 @@ func (c Config) prune(ctx context.Context, t *Taken, cluster string, older []Lis
 	}
 }
 
-// protect returns the names of the backups that retention must keep, and sets t.Protect. It uses the cluster's list, because the previous
-// backup of the series at c.Dir may be on another machine.
+// protect maps the name of each recorded backup to whether it is protected, and sets t.Protect. It uses the cluster's list, because the
+// previous backup of the series at c.Dir may be on another machine.
 func (c Config) protect(ctx context.Context, t *Taken) (map[string]bool, error) {
 	var recorded admin.Backups
 	if err := c.retry(ctx, &recorded, "CODIS.BACKUPS"); err != nil && !unsupported(err) {
@@ -159,9 +162,8 @@ func (c Config) protect(ctx context.Context, t *Taken) (map[string]bool, error) 
 				t.Notes = append(t.Notes, "warning: this backup has less than half of the data in "+b.Location+", so that one was kept")
 			}
 		}
-		if b.Protected {
-			names[filepath.Base(b.Location)] = true
-		}
+		name := filepath.Base(b.Location)
+		names[name] = names[name] || b.Protected
 	}
 	return names, nil
 }

@@ -71,11 +71,15 @@ func TestRetention(t *testing.T) {
 	c.Keep = 7
 	recent := create()
 	c.Expired = Began(recent) // other machines have the rest of the seven
-	expect(foreign, annotated, renamed, running.Dir, recent, create())
+	last := create()
+	expect(foreign, annotated, renamed, running.Dir, recent, last)
+	cluster, c.Keep = "current-r1", 1 // it has no record of those backups
+	expect(foreign, annotated, renamed, running.Dir, recent, last, create())
 }
 
 func TestChoiceAmongClusters(t *testing.T) {
 	a, b, unreadable := Listed{ClusterID: "a"}, Listed{ClusterID: "b"}, Listed{Error: "timeout"}
+	recovered := Listed{ClusterID: "a-r1"}
 	for _, tc := range []struct {
 		list    []Listed
 		cluster string
@@ -83,6 +87,10 @@ func TestChoiceAmongClusters(t *testing.T) {
 	}{
 		{[]Listed{b, a, a, unreadable}, "a", 1}, {[]Listed{b, b}, "a", 0}, {[]Listed{b, a}, "c", -1},
 		{[]Listed{unreadable, a}, "a", -1}, {[]Listed{b, unreadable}, "", -1},
+		{[]Listed{b, a}, "a-r1", 1}, {[]Listed{recovered, a, a}, "", 0}, {[]Listed{recovered, a}, "a", 1},
+		// The former cluster has taken a backup after the recovery.
+		{[]Listed{a, recovered}, "a-r1", 1}, {[]Listed{a, recovered}, "a-r2", 1}, {[]Listed{a, unreadable, recovered}, "a-r1", -1},
+		{[]Listed{a, recovered}, "", -1}, {[]Listed{recovered, a, recovered}, "", -1},
 	} {
 		if at, ok := choose(tc.list, tc.cluster); ok != (tc.want >= 0) || ok && at != tc.want {
 			t.Errorf("%v for %q: got %d and %v, want %d", tc.list, tc.cluster, at, ok, tc.want)

@@ -187,7 +187,7 @@ func (r *rewinder) prepare(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if r.result.Source = r.past.name; r.past.cluster != "" && r.past.cluster != e.ClusterID {
+	if r.result.Source = r.past.name; r.past.cluster != "" && !continues(e.ClusterID, r.past.cluster) {
 		r.past.warn(fmt.Sprintf("warning: the backup is of another cluster, %s; this is cluster %s", r.past.cluster, e.ClusterID))
 	}
 	if err := r.eachPart(ctx, r.past, r.compare); err != nil {

@@ -12,6 +12,7 @@ import (
 	"codis/admin"
 	"codis/admin/internal/bucket"
 	"codis/admin/textfile"
+	"codis/raftstore/peer"
 	"codis/raftstore/topology"
 )
 
@@ -95,10 +96,15 @@ func List(ctx context.Context, c Config) (list []Listed, _ error) {
 	return list, err
 }
 
+// continues reports whether cluster is the one that had the ID former. A recovery or a forced site promotion changes the ID.
+func continues(cluster, former string) bool {
+	return cluster == former || peer.RecoveredFrom(cluster, former)
+}
+
 // SharingWarning returns a warning if the list has a backup of another cluster than the given one, and otherwise "".
 func SharingWarning(list []Listed, cluster string) string {
 	for _, b := range list {
-		if b.ClusterID != cluster && b.ClusterID != "" {
+		if !continues(cluster, b.ClusterID) && b.ClusterID != "" {
 			return fmt.Sprintf("warning: the destination has backups of another cluster, such as %s; a restore must then name its backup, so give each cluster its own destination", b)
 		}
 	}
@@ -106,12 +112,19 @@ func SharingWarning(list []Listed, cluster string) string {
 }
 
 // choose returns the index of the newest backup of a cluster or, if that has none, of the only cluster in the list. It does not pass over
-// an unreadable backup, which may be the wanted one.
+// an unreadable backup, which may be the wanted one. It prefers the cluster's latest ID, because a lost site may still take backups.
 func choose(list []Listed, cluster string) (int, bool) {
-	if at := slices.IndexFunc(list, func(b Listed) bool { return b.ClusterID == cluster || b.Error != "" }); at >= 0 && cluster != "" && list[at].Error == "" {
+	at, single := -1, true
+	for i, b := range list {
+		if continues(cluster, b.ClusterID) && (at < 0 || peer.RecoveredFrom(b.ClusterID, list[at].ClusterID)) {
+			at = i
+		}
+		single = single && (i == 0 || continues(list[i-1].ClusterID, b.ClusterID))
+	}
+	if at >= 0 && cluster != "" && !slices.ContainsFunc(list[:at+1], func(b Listed) bool { return b.Error != "" }) {
 		return at, true
 	}
-	return 0, !slices.ContainsFunc(list, func(b Listed) bool { return b.ClusterID != list[0].ClusterID })
+	return 0, single
 }
 
 // candidates asks for one of the backups at a destination, and lists the newest of each cluster, and any that precedes a drastic shrink.

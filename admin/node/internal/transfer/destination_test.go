@@ -251,3 +251,42 @@ func TestTheRightBackupIsThere(t *testing.T) {
 		t.Errorf("%d uploads had no checksum", n)
 	}
 }
+
+// TestBackupsFromBeforeARecovery checks that they remain the cluster's own, although its ID changes.
+func TestBackupsFromBeforeARecovery(t *testing.T) {
+	resptest.Long(t)
+	t.Parallel()
+	const url = "s3://vault/c"
+	env := []string{"AWS_ENDPOINT_URL_S3=" + newObjectStore(t).EndpointURL().String()}
+	c := nodetest.NewCluster(t, 3, []string{resptest.StartRedis(t).Addr})
+	own, fresh := shell{c.Addr(0), env}, shell{nodetest.NewCluster(t, 1).Addr(0), env}
+	destinations := []string{url, t.TempDir()}
+	take := func(value string) {
+		nodetest.Retry(t, own.addr, "SET", "k", value)
+		for _, to := range destinations {
+			if strings.Contains(own.run(t, 0, "backup --keep 2 "+to), "another cluster") {
+				t.Errorf("%s counts as shared", to)
+			}
+		}
+	}
+	take("first")
+	take("second")
+	for i := range c.Nodes {
+		c.Stop(i)
+	}
+	nodetest.WantExit(t, 0, "", "recover", "--dir", c.Configs[0].Dir, "--yes")
+	c.Start(0)
+	nodetest.Retry(t, own.addr, "SET", "k", "mistake")
+	if strings.Contains(own.run(t, 0, "rewind --yes --replace --from "+url), "another cluster") {
+		t.Error("the rewind warns about the cluster's own backup")
+	}
+	nodetest.WantGet(t, own.addr, "k", "second")
+	take("third")
+	for _, to := range destinations {
+		if list := own.list(t, to); len(list) != 2 || list[0].ClusterID == list[1].ClusterID {
+			t.Errorf("got %v, want one backup from after the recovery and one from before", list)
+		}
+	}
+	fresh.run(t, 0, "restore "+url+" --group "+resptest.StartRedis(t).Addr)
+	nodetest.AwaitGet(t, fresh.addr, "k", "third")
+}
