@@ -259,9 +259,16 @@ func (t *twoSites) killMaster(ctx context.Context, addr string) error {
 	return fmt.Errorf("no node runs the master %s", addr)
 }
 
-// restartNodes starts the nodes that are down.
+// restartNodes starts the nodes whose process has exited. PING cannot tell, because a node closes its ports to restart after a takeover.
 func (t *twoSites) restartNodes(ctx context.Context, nodes []*lab.Node) error {
-	return powerOn(ctx, slices.DeleteFunc(slices.Clone(nodes), func(n *lab.Node) bool { return lab.Ping(n.Addr) == nil })...)
+	return each(nodes, func(n *lab.Node) error {
+		select {
+		case <-n.Done():
+			return n.Start(ctx)
+		default:
+			return nil
+		}
+	})
 }
 
 // disaster loses the primary site during the last round, promotes the standby by force, and brings the old site back.
