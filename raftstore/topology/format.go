@@ -17,6 +17,7 @@ import (
 //	9  rules for objects, exact keys and split transactions, concurrent rule jobs, batch transactions, checked scripts,
 //	   exclusive rewinds, holds in the journal, scheduled backups, limits by user, problems in the history
 //	10 objects with several prefixes, events in the history, protected backups
+//	11 rules for patterns, exact rules that include hash tags
 //
 // A command newer than oldestFormat has a since method, and a newer setting has a Since field. New fields are omitted from JSON
 // while zero. The effect of an existing command may change only for states that older formats cannot represent.
@@ -24,7 +25,7 @@ type Format int
 
 const (
 	// StateFormat is the newest format that this version supports.
-	StateFormat Format = 10
+	StateFormat Format = 11
 	// oldestFormat is the oldest format that this version supports.
 	oldestFormat Format = 4
 )

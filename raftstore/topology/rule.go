@@ -15,6 +15,9 @@ const RuleKindsFormat Format = 9
 // RuleBaseFormat is the first format with a Rule.Base.
 const RuleBaseFormat Format = 10
 
+// RulePatternFormat is the first format with patterns in a RuleObject, Rule.Tags and Automatic.Sample.
+const RulePatternFormat Format = 11
+
 // RuleKind says what a rule does with the keys that it matches. Only a RuleSplit can overlap a rule of its own kind. Where rules of different kinds do,
 // RulePin takes precedence over RuleExact, and that over RuleObject.
 type RuleKind string
