@@ -212,15 +212,20 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 		return s.l.blocker.block(s, cmd, args)
 	}
 	var slot int
-	var anchor []byte
+	var script *affinity.Request
 	if key := args[cmd.Key]; cmd.Key != 0 && cmd.Family != command.FamilyGeneric && !fence.IsReserved(key) {
 		slot = l.table.Placement.Slot(s.db, key) // fast path; excludes the generic family, which has MOVE, DUMP and RESTORE
-	} else {
-		if len(l.keys) == 0 && cmd.RunsScript() {
-			anchor = l.scriptGuard.anchorOf(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args})
+	} else if cmd.RunsScript() {
+		script = &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys}
+		var placed bool
+		if slot, placed, taken = l.scriptGuard.place(s, script); !placed {
+			return taken
+		} else if slot == noSlot {
+			return s.forwardAny(cmd, args, frame)
 		}
+	} else {
 		var err error
-		if r := (&affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys, Anchor: anchor}); !s.composes(r) && !s.looksMalformed(r) {
+		if r := (&affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys}); !s.composes(r) && !s.looksMalformed(r) {
 			slot, err = l.locator.admit(s, r)
 		} else if slot, err = l.locator.locate(r); slot == everySlot && !l.table.OneGroup {
 			return s.compose(cmd, args, frame)
@@ -242,8 +247,8 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 		if s.awaitsMaster(srv) {
 			return false
 		}
-		if cmd.RunsScript() {
-			if taken = l.scriptGuard.run(s, &affinity.Request{DB: s.db, Cmd: cmd, Args: args, Keys: l.keys, Anchor: anchor}, slot, srv, frame); !taken {
+		if script != nil {
+			if taken = l.scriptGuard.run(s, script, slot, srv, frame); !taken {
 				l.nextReplica-- // retry on the same server, which is being prepared
 			}
 			return taken

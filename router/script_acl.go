@@ -29,27 +29,34 @@ type scriptRole struct {
 
 // userOf returns the server user for a role, or "" if it needs none. ready and taken are as for prepare.
 func (g *scriptGuard) userOf(s *session, b *backend, cmd *command.Command, role scriptRole) (name string, ready, taken bool) {
-	l, limits := g.l, &g.l.table.Limits
-	if limits.Flush && limits.DumpRestore && !role.confined && role.caller.Free() {
-		return "", true, false
-	}
-	user := b.users.byRole[role.key()]
-	known := user.until > 0 && user.generation == l.table.Generation
-	if !known || l.now >= user.until {
-		if step := fmt.Sprint("user ", b.srv.Addr, " ", l.table.Generation, role.confined); !s.hasDone(step) {
+	name, known, fresh := g.knownUser(b, role)
+	if !fresh {
+		if step := fmt.Sprint("user ", b.srv.Addr, " ", g.l.table.Generation, role.confined); !s.hasDone(step) {
 			g.refresh(b, role, s.awaitStep(step))
 			return "", false, false
 		}
 	}
 	switch {
 	case known:
-		return user.name, true, false
+		return name, true, false
 	case g.failure == nil:
 		s.failAt(cmd, b.srv, errBackendUnproven)
 	default:
 		s.respond(cmd, g.failure)
 	}
 	return "", false, true
+}
+
+// knownUser returns the server user that a connection has defined for a role, or "" if the role needs none. fresh is false if the
+// definition is missing or due to be checked.
+func (g *scriptGuard) knownUser(b *backend, role scriptRole) (name string, known, fresh bool) {
+	l, limits := g.l, &g.l.table.Limits
+	if limits.Flush && limits.DumpRestore && !role.confined && role.caller.Free() {
+		return "", true, true
+	}
+	user := b.users.byRole[role.key()]
+	known = user.until > 0 && user.generation == l.table.Generation
+	return user.name, known, known && l.now < user.until
 }
 
 // login returns the commands that add rules to a server user and switch to it, or nil if there is no such user.

@@ -15,7 +15,7 @@ func TestStoppedScriptExplainsItself(t *testing.T) {
 	resptest.Race(t)
 	t.Parallel()
 	resptest.Needs(t, 7, 0)
-	r, _ := newCluster(t, 2, Config{Loops: 1}, "colocate", "suggest")
+	r, _ := newCluster(t, 2, Config{Loops: 1}, "colocate", "suggest", "transactions", "one-slot")
 	w := dialWire(t, r)
 	const limiter = "if redis.call('incr', KEYS[1]) > 50 then redis.call('set', 'ban:' .. ARGV[1], 1) return 0 end return 1"
 	for range 50 {
@@ -170,6 +170,8 @@ func TestRehearsalHasTheCallersPermissions(t *testing.T) {
 
 func TestScriptListsAllKeysOrFails(t *testing.T) {
 	c := newChecked(t)
+	// Otherwise these reads would run across groups.
+	changeState(c.r, func(s *topology.State) { s.Settings = withSettings(t, s, "transactions", "one-slot").Settings })
 	const keys, scan = "return #redis.call('keys', ARGV[1])", "return #redis.call('scan', 0, 'count', 1000, 'match', ARGV[1])[2]"
 	c.same("FUNCTION", "LOAD", libraryOf("f", keepsState+keys))
 	c.same("MSET", "q:1:a", "1", "q:2:a", "1")

@@ -72,6 +72,9 @@ type scriptCall struct {
 	waited *waitedCall
 
 	plan scripts.Plan
+	// relay is set for a pass across groups. relays is set if the call would rather run that way than get a rule.
+	relay  *scripts.Relay
+	relays bool
 	// again is set if the reply shows that the call has had no effect, and may succeed if it is repeated.
 	again *waitedCall
 }
@@ -216,9 +219,7 @@ func (w *rewrite) then(convert func([]byte) []byte) *rewrite {
 
 func (c *scriptCall) caller() *acl.User { return cmp.Or(c.s.login.account, acl.Unrestricted) }
 
-func (c *scriptCall) inputs() analysis.Call {
-	return analysis.Call{Keys: c.Args[3 : 3+len(c.Keys)], Args: c.Args[3+len(c.Keys):]}
-}
+func (c *scriptCall) inputs() analysis.Call { return inputsOf(c.Request) }
 
 // findCode sets the call's code. missing is the error if the server does not have it. If ready is false, the session is paused.
 func (c *scriptCall) findCode(now *scripts.Situation) (missing string, ready bool) {
@@ -265,17 +266,19 @@ func (c *scriptCall) identify() {
 // assess completes the description of a call.
 func (c *scriptCall) assess(now *scripts.Situation) {
 	l, h, code, p := c.g.l, c.history, c.script.Code, c.g.l.table.Placement
-	if c.script.Compiled == scripts.SyntaxError || c.entry.UsesOnlyDeclared() && !now.Outdated && now.Mode != scripts.Deny {
+	doubts := c.doubts()
+	if c.script.Compiled == scripts.SyntaxError || c.entry.UsesOnlyDeclared() && doubts == analysis.Declared && !now.Outdated && now.Mode != scripts.Deny {
 		return
 	}
 	c.shape, now.Reach = shapeOf(&h.shapes, p, c.Request), analysis.Unknown
 	if c.setScope() {
-		now.Reach = c.entry.Reach(c.inputs(), c.scope)
+		now.Reach = max(doubts, c.entry.Reach(c.inputs(), c.scope))
 	}
 	_, whole := p.DatabaseSlot(c.DB)
 	if whole && !code.NamesDatabase() && !(code.Computed && now.Mode == scripts.Check) {
 		now.Reach = min(now.Reach, analysis.Inside)
 	}
+	c.relays = now.Reach > analysis.Inside && (now.Mode == scripts.Check || now.Mode == scripts.Watch && l.table.Limits.CheckScripts) && c.mayRelay()
 	now.Writes = c.entry.Writes && !c.Cmd.Flags.Has(command.FlagReadonly)
 	now.Wrappable, now.Stateful = c.isWrappable(), now.Function && code.Stateful
 	now.Unrouted = len(c.Keys) == 0 && !whole && c.entry.FirstKey(c.inputs()) == nil
@@ -291,8 +294,8 @@ func (c *scriptCall) setScope() (isSmall bool) {
 	scope := c.AppendScope(c.g.scope[:0], c.g.l.table.Placement, c.DB)
 	isSmall = len(scope)*len(c.Keys) <= maxComparisons
 	var declared topology.Scope
-	for _, key := range c.inputs().Keys {
-		if !isSmall || !scope.Includes(key) {
+	for _, at := range c.Keys {
+		if key := c.Args[at]; !isSmall || !scope.Includes(key) {
 			declared = append(declared, topology.Selector{Kind: topology.SelectKey, Text: string(key)})
 		}
 	}

@@ -66,7 +66,10 @@ func (c *scriptCall) await(cmd *command.Command, now scripts.Situation, d script
 	if w != nil && w.placement != l.table.Placement {
 		w.rehearsal = rehearsal{placement: l.table.Placement, anchor: w.anchor}
 	}
-	if now.Reach > analysis.Inside && l.table.Limits.SampleScripts {
+	if h := c.history; c.relays && now.Mode == scripts.Check && (c.entry.ChangesData || w != nil && w.stray != nil || h.strays(l.table.Placement)) {
+		return false, c.startRelay(h.anchor)
+	}
+	if now.Reach > analysis.Inside && l.table.Limits.SampleScripts && !c.relays {
 		call, err := c.neededRule()
 		if call != nil {
 			if err = l.colocator.wait(c.s, call); err == nil {

@@ -74,6 +74,7 @@ func (c *scriptCall) request(d scripts.Decision) (*scripts.Wrapper, []byte) {
 		g.nonce = rand.Text()[:tokenSize]
 	}
 	*p = scripts.Plan{Decision: d, Nonce: g.nonce, DB: c.DB, Scope: c.scope, FirstKey: firstKey(c.Request), ReadOnly: c.Cmd.Flags.Has(command.FlagReadonly)}
+	p.Relay, p.Narrowed = c.relay, len(c.Keys) < len(c.inputs().Keys)
 	queued, _ := c.s.txn.counts()
 	if p.InTransaction = queued > 1; c.waited != nil {
 		p.Cleared = c.waited.cleared
@@ -91,7 +92,7 @@ func (c *scriptCall) request(d scripts.Decision) (*scripts.Wrapper, []byte) {
 		script.cached, g.known.cached = true, g.known.cached+1
 	}
 	shebang, _ := analysis.CutShebang(script.Text)
-	form := scripts.Form{Shebang: string(shebang), Valkey: !c.b.isRedis, Cached: script.cached}
+	form := scripts.Form{Shebang: string(shebang), Valkey: !c.b.isRedis, Cached: script.cached, Relay: c.relay != nil}
 	if c.function != nil {
 		p.Function, form.Shebang = c.function.Name, c.function.Shebang
 	}
@@ -116,11 +117,7 @@ func (c *scriptCall) request(d scripts.Decision) (*scripts.Wrapper, []byte) {
 
 // keep returns a copy of the call's request with other arguments, which stays valid after dispatch.
 func (c *scriptCall) keep(args [][]byte) *affinity.Request {
-	r := &affinity.Request{DB: c.DB, Cmd: c.Cmd, Args: args, Anchor: c.Anchor}
-	if args != nil {
-		r.Keys, _ = r.Cmd.AppendKeys(nil, args)
-	}
-	return r
+	return &affinity.Request{DB: c.DB, Cmd: c.Cmd, Args: args, Keys: slices.Clone(c.Keys), Anchor: c.Anchor}
 }
 
 // restore recovers the call's arguments from the command that has replaced it.
@@ -153,11 +150,7 @@ func (c *scriptCall) wrap(d scripts.Decision) *rewrite {
 	d.Rehearsal = scripts.NoRehearsal
 	w, frame := c.request(d)
 	return &rewrite{frame, func(reply []byte) []byte {
-		null := "$-1\r\n"
-		if c.b.key.protocol() == resp.RESP3 {
-			null = "_\r\n"
-		}
-		reply, report := w.Unwrap(reply, null, &c.plan)
+		reply, report := w.Unwrap(reply, c.null(), &c.plan)
 		lost := report == nil && c.lostWrapper(w, reply)
 		if report == nil && !lost && !d.Sample {
 			return reply
@@ -172,7 +165,10 @@ func (c *scriptCall) wrap(d scripts.Decision) *rewrite {
 			return c.stopped(report)
 		case d.Sample:
 			run := c.newRun(report)
-			if _, strayed := run.Use(); strayed {
+			if _, strayed := run.Use(); strayed && c.relays {
+				c.g.l.r.affinities.Ran(c.Script(), true)
+				break
+			} else if strayed {
 				c.noteStray(run)
 			}
 			_, _ = c.g.l.colocator.conclude(c.s, c.s.origin(c.Cmd), run, !report.Partial)
@@ -182,6 +178,14 @@ func (c *scriptCall) wrap(d scripts.Decision) *rewrite {
 		}
 		return reply
 	}}
+}
+
+// null returns the nil reply in the call's protocol.
+func (c *scriptCall) null() string {
+	if c.b.key.protocol() == resp.RESP3 {
+		return "_\r\n"
+	}
+	return "$-1\r\n"
 }
 
 // track passes the keys that the script has read to CLIENT TRACKING.
@@ -206,6 +210,9 @@ func (c *scriptCall) stopped(report *scripts.Report) []byte {
 	switch use, strayed := run.Use(); {
 	case last == "flushall", last == "swapdb":
 		next, err = nil, fmt.Errorf("CROSSSLOT the script runs %s, which would reach only one server", displayName(last))
+	case strayed && c.relays:
+		c.noteStray(run)
+		next.stray, err = run, fmt.Errorf("%w, or repeat the call, which then runs across groups", strayError(use))
 	case strayed:
 		if c.noteStray(run); report.Wrote && foreseen {
 			if h.losses == nil || len(h.losses) >= maxHistories {

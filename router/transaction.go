@@ -266,7 +266,11 @@ func (t *txState) check(s *session, cmd *command.Command, args [][]byte) (slot i
 	keys, err := cmd.AppendKeys(s.l.keys[:0], args)
 	s.l.keys = keys[:0]
 	if err == nil {
-		slot, err = t.place(s, &affinity.Request{DB: t.open.db, Cmd: cmd, Args: args, Keys: keys})
+		r := &affinity.Request{DB: t.open.db, Cmd: cmd, Args: args, Keys: keys}
+		if cmd.RunsScript() {
+			s.l.scriptGuard.narrow(r)
+		}
+		slot, err = t.place(s, r)
 	}
 	if _, waits := errors.AsType[*crossSlot](err); waits {
 		t.open.separated = err

@@ -189,6 +189,8 @@ func (tx *transaction) request(i int) *affinity.Request {
 	scanner := queueScanner()
 	_, _ = scanner.Next(tx.frame(i))
 	r := &affinity.Request{DB: tx.commands[i].db, Cmd: tx.commands[i].cmd, Args: scanner.Args(), Anchor: tx.commands[i].anchor}
-	r.Keys, _ = r.Cmd.AppendKeys(nil, r.Args)
+	if r.Keys, _ = r.Cmd.AppendKeys(nil, r.Args); r.Cmd.RunsScript() {
+		tx.owner.l.scriptGuard.narrow(r)
+	}
 	return r
 }

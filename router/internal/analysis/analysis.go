@@ -44,6 +44,8 @@ type Code struct {
 	TailCall int
 
 	globals map[string]bool
+	// lost lists the indexes into KEYS of the entries that the analysis has lost track of, with 0 for any.
+	lost []int
 	// namesDatabase is set if a string constant is a command or option that reaches another database.
 	namesDatabase bool
 	// functions holds the entry points by lowercase name. shared stands for the script, or for any other function.
@@ -55,6 +57,10 @@ type Code struct {
 type Entry struct {
 	// Writes is set if a call may change anything.
 	Writes bool
+	// ChangesData is set unless a call only reads keys of its database, and changes their TTLs.
+	ChangesData bool
+
+	code *Code
 	// unknown is set if a call may use keys that are not listed.
 	unknown   bool
 	keys      []access
@@ -86,7 +92,8 @@ func CutShebang(text []byte) (shebang, body []byte) {
 
 // analyze walks the code until it has found all variables and tables that change, since their first values prove nothing.
 func analyze(text []byte, known *command.Catalog, walk func(*walker, []ast.Stmt)) *Code {
-	nothing := &Code{Stateful: true, Computed: true, Exposed: true, namesDatabase: true, shared: &Entry{Writes: true, unknown: true}}
+	nothing := &Code{Stateful: true, Computed: true, Exposed: true, namesDatabase: true, lost: []int{0}}
+	nothing.shared = &Entry{Writes: true, ChangesData: true, code: nothing, unknown: true}
 	if text == nil || len(text) > maxCode {
 		return nothing
 	}
@@ -113,6 +120,10 @@ func analyze(text []byte, known *command.Catalog, walk func(*walker, []ast.Stmt)
 // complete adds what any entry point may do, and removes duplicates.
 func (e *Entry) complete(c *Code) {
 	e.Writes, e.unknown = e.Writes || c.shared.Writes || c.Exposed, e.unknown || c.shared.unknown || c.Exposed
+	e.code, e.ChangesData = c, e.ChangesData || c.shared.ChangesData || c.Exposed
+	if c.Exposed && !slices.Contains(c.lost, 0) {
+		c.lost = append(c.lost, 0)
+	}
 	var distinct []access
 	for _, a := range slices.Concat(e.keys, c.shared.keys) {
 		switch at := slices.IndexFunc(distinct, func(other access) bool { return slices.Equal(a.key, other.key) }); {
@@ -161,6 +172,16 @@ func IsSpecial(c *command.Command) bool {
 		return true
 	}
 	return c.Flags.Has(command.FlagWholeDatabase)
+}
+
+// keepsData reports whether a command only reads keys of the current database, or changes their TTLs.
+func keepsData(c *command.Command) bool {
+	switch c.Name {
+	case "expire", "pexpire", "expireat", "pexpireat", "persist", "hexpire", "hpexpire", "hexpireat", "hpexpireat", "hpersist",
+		"keys", "scan", "randomkey", "dbsize":
+		return true
+	}
+	return IsRead(c) && !IsSpecial(c)
 }
 
 // IsRead reports whether a script can run a command without any lasting effect.

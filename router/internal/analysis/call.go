@@ -88,15 +88,21 @@ func (w *walker) builtin(f global, args []value) []value {
 	case (f == "ipairs" || f == "pairs") && isInput:
 		return []value{iteration(table), table, nil}
 	case f == "unpack" && isInput:
-		return []value{spread{template{{kind: partKind(table)}}}}
+		return []value{spread{each: template{{kind: partKind(table)}}, whole: len(args) == 1}}
 	case f == "tonumber", f == "table.getn", f == "math.floor", f == "math.ceil", f == "math.min", f == "math.max", f == "math.abs":
 		return []value{number()}
 	case f == "tostring":
+		w.lose(first)
 		return []value{toString(first)}
 	case f == "string.format":
+		for _, arg := range args {
+			w.lose(arg)
+		}
 		return []value{format(args)}
 	case f == "cjson.decode":
 		return []value{fresh{}}
+	case f == "cmsgpack.unpack":
+		return []value{spread{each: fresh{}}}
 	case f == "type", f == "table.concat", f == "cjson.encode", f == "cmsgpack.pack", f == "redis.log":
 		return []value{nil}
 	case editsFirstArgument(f):
@@ -165,11 +171,14 @@ func (w *walker) command(args []value) {
 	keys, ok := keysOf(cmd, args, request)
 	if !ok {
 		keys, w.code.Computed = []value{nil}, w.code.Computed || cmd == nil
+		for _, arg := range args {
+			w.lose(arg)
+		}
 	}
 	for _, key := range keys {
 		e.keys = append(e.keys, access{textOf(key), w.branches == 0, e.Writes})
 	}
-	e.Writes = e.Writes || cmd == nil || !IsRead(cmd)
+	e.Writes, e.ChangesData = e.Writes || cmd == nil || !IsRead(cmd), e.ChangesData || cmd == nil || !keepsData(cmd)
 }
 
 // keysOf returns the arguments that are keys. request has the constant arguments, and "" for the others.

@@ -24,7 +24,11 @@ type (
 	// iteration is the result of ipairs or pairs for an input.
 	iteration input
 	// spread is any number of further values at the end of a list.
-	spread struct{ each value }
+	spread struct {
+		each value
+		// whole is set if the values are all elements of an input, in order.
+		whole bool
+	}
 	// closure is a function of the analyzed code.
 	closure struct {
 		*ast.FunctionExpr
@@ -76,6 +80,12 @@ func concat(a, b template) template {
 		return t
 	}
 	return template{{}}
+}
+
+// isWhole reports whether a value is the result of unpack for all of KEYS or ARGV.
+func isWhole(v value) bool {
+	all, _ := v.(spread)
+	return all.whole
 }
 
 // nth returns an element of a list of values.

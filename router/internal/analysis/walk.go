@@ -78,6 +78,7 @@ func (e *Entry) followWrite(first int) {
 // escape assumes the worst about what happens to values.
 func (w *walker) escape(values ...value) {
 	for _, v := range values {
+		w.lose(v)
 		switch v := v.(type) {
 		case input:
 			w.changed[v] = true
@@ -201,7 +202,11 @@ var implicit = [...]string{"self", "arg"}
 func (w *walker) local(s *ast.LocalAssignStmt) {
 	outer, values := w.scope, w.list(s.Exprs)
 	for i := range s.Names {
-		w.declare(&s.Names[i], nth(values, i))
+		v := nth(values, i)
+		if len(values) == 1 && isWhole(values[0]) {
+			v = template{{kind: v.(template)[0].kind, index: i + 1}}
+		}
+		w.declare(&s.Names[i], v)
 	}
 	// The parser returns the same tree for "local function f", which can call itself, as for "local f = function".
 	if f, ok := nth(values, 0).(*closure); ok && len(s.Names) == 1 && s.Exprs[0] == ast.Expr(f.FunctionExpr) {

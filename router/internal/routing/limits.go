@@ -31,6 +31,7 @@ type Limits struct {
 	BackendTimeout           time.Duration
 	DialTimeout              time.Duration
 	DrainDelay               time.Duration
+	BusyAfter                time.Duration
 	DurableReplicas          int
 	DurableStrict            bool
 	DurableTimeout           time.Duration
@@ -79,6 +80,7 @@ func newLimits(state *topology.State) Limits {
 		BackendTimeout:    s.Duration("backend-timeout"),
 		DialTimeout:       s.Duration("backend-dial-timeout"),
 		DrainDelay:        s.Duration("drain-delay"),
+		BusyAfter:         s.Duration("busy-after"),
 
 		DurableReplicas: s.Int("durability-replicas"),
 		DurableStrict:   s.Bool("durability-strict"),

@@ -1,4 +1,4 @@
--- The body of newChecker, with dryrun.lua. It finds the keys of any command, and compares them with the call's scope.
+-- The body of newChecker, with dryrun.lua or relay.lua. It finds the keys of any command, and compares them with the call's scope.
 -- Plan in wrapper.go describes the arguments, and describeCommands the string `commands`.
 
 local plan, mode = ...
@@ -60,11 +60,15 @@ end
 
 -- current is the command that is being checked, and reads is set if it only reads.
 local current, reads
+
+-- isPermitted asks the server once per command, because the server examines all its keys.
 local function isPermitted()
-	local ok, permitted = pcall(redis.acl_check_cmd or type, unpack(current))
-	if ok then return permitted end
-	local reason = lower(tostring(type(permitted) == 'table' and permitted.err or permitted))
-	return not find(reason, 'invalid command') and not find(reason, 'must be strings')
+	if current.permitted == nil then
+		local ok, permitted = pcall(redis.acl_check_cmd or type, unpack(current))
+		local reason = not ok and lower(tostring(type(permitted) == 'table' and permitted.err or permitted))
+		current.permitted = ok and permitted ~= false or not ok and not find(reason, 'invalid command') and not find(reason, 'must be strings')
+	end
+	return current.permitted
 end
 
 -- note handles one access. The server itself rejects a command that the caller may not run, which must reveal nothing.

@@ -25,9 +25,12 @@ var (
 	checkerSource string
 	//go:embed dryrun.lua
 	dryRunSource string
+	//go:embed relay.lua
+	relaySource string
 
 	// These are prepared on first use, because most runs of the program are CLI commands.
 	checker  = sync.OnceValue(func() string { return minify(checkerSource + dryRunSource) })
+	relayer  = sync.OnceValue(func() string { return minify(checkerSource + relaySource) })
 	sections = sync.OnceValue(func() (all [][2]string) {
 		for text := range strings.SplitSeq("\n"+strings.ReplaceAll(wrapperSource, "-- END", "-- IF "), "-- IF ") {
 			condition, code, _ := strings.Cut(text, "\n")
@@ -51,6 +54,8 @@ type Form struct {
 	Valkey bool
 	// Cached is set if the server keeps the wrapper. Otherwise a loader, which all scripts share, compiles it in each call.
 	Cached bool
+	// Relay is set for the passes of a Relay.
+	Relay bool
 }
 
 // Wrapper is a script that runs another script or a function, and checks or reports its keys (COMMANDS N8).
@@ -82,7 +87,7 @@ func newWrapper(s *Source, f Form) *Wrapper {
 func (s *Source) program(f Form) (text []byte) {
 	code, own := s.Code, specialize(s.Code)
 	needs := map[string]bool{"pcall": code.Exposed || code.Uses("redis.pcall"), "api": code.Exposed || code.UsesMoreAPI, "library": s.isLibrary, "exposed": code.Exposed, "reflects": code.Reflects(),
-		"catches": code.Uses("pcall", "xpcall", "coroutine")}
+		"catches": code.Uses("pcall", "xpcall", "coroutine"), "relay": f.Relay}
 	shebang, body := analysis.CutShebang(s.Text)
 	if shebang != nil {
 		text, body = append(text, '\n'), body[1:]
@@ -96,7 +101,11 @@ func (s *Source) program(f Form) (text []byte) {
 	if !f.Cached { // most calls need not compile it
 		layout = "local function newChecker(...)return loadstring([==[local commands='%s' %s]==],'checker')(...)"
 	}
-	text = fmt.Appendf(text, layout, s.describeCommands(), checker())
+	checks := checker
+	if f.Relay {
+		checks = relayer
+	}
+	text = fmt.Appendf(text, layout, s.describeCommands(), checks())
 	text = append(text, " end"...)
 	for _, section := range sections() {
 		if !slices.ContainsFunc(strings.Fields(section[0]), func(condition string) bool { return !needs[condition] }) {
@@ -193,6 +202,10 @@ type Plan struct {
 	ReadOnly, BySHA bool
 	// InTransaction is set if other commands run with the call, whose writes a rehearsal cannot see.
 	InTransaction bool
+	// Narrowed is set if some entries of KEYS are not in the Scope.
+	Narrowed bool
+	// Relay, if not nil, makes the call its next pass.
+	Relay *Relay
 }
 
 // ExtraArgs returns the number of arguments that Request appends.
@@ -284,33 +297,37 @@ func (p *Plan) appendScopes(dst []byte) []byte {
 	for db, scope := range p.Others {
 		dst = p.appendScope(dst, db, scope)
 	}
+	if p.Relay != nil {
+		dst = p.Relay.appendReplies(dst)
+	}
 	return dst
 }
 
 func (p *Plan) appendScope(dst []byte, db int, scope topology.Scope) []byte {
-	dst = appendEntry(dst, topology.Selector{Kind: 'd', Text: strconv.Itoa(db)})
+	dst = appendEntry(dst, '+', 'd', strconv.Itoa(db))
 	for _, one := range scope {
-		dst = appendEntry(dst, one)
+		sign := byte('+')
+		if one.Excludes {
+			sign = '-'
+		}
+		dst = appendEntry(dst, sign, one.Kind, one.Text)
 	}
 	for _, pattern := range p.Cleared[db] {
-		dst = appendEntry(dst, topology.Selector{Kind: 'l', Text: pattern})
+		dst = appendEntry(dst, '+', 'l', pattern)
 	}
 	return dst
 }
 
-func appendEntry(dst []byte, one topology.Selector) []byte {
-	sign := byte('+')
-	if one.Excludes {
-		sign = '-'
-	}
-	return append(append(strconv.AppendInt(append(dst, sign, byte(one.Kind)), int64(len(one.Text)), 10), ':'), one.Text...)
+func appendEntry[T string | []byte](dst []byte, sign byte, kind topology.SelectorKind, text T) []byte {
+	return append(append(strconv.AppendInt(append(dst, sign, byte(kind)), int64(len(text)), 10), ':'), text...)
 }
 
 // appendMode appends a letter for each part of the decision.
 func (p *Plan) appendMode(dst []byte) []byte {
-	for i, set := range [...]bool{p.Fence, p.DryRun, p.Sample, p.Track, p.Rehearsal == ToEnd, p.Rehearsal == ToFirstKey, p.Rehearsal == ToEnd && p.InTransaction} {
+	for i, set := range [...]bool{p.Fence, p.DryRun, p.Sample, p.Track, p.Rehearsal == ToEnd, p.Rehearsal == ToFirstKey, p.Rehearsal == ToEnd && p.InTransaction,
+		p.Narrowed, p.Relay != nil && p.Relay.exploring, p.Relay != nil && p.Relay.Access != Reads} {
 		if set {
-			dst = append(dst, "fdstrkm"[i])
+			dst = append(dst, "fdstrkmugw"[i])
 		}
 	}
 	return dst

@@ -114,7 +114,16 @@ end
 if mode ~= 'f' then
 	checker = newChecker(plan, mode)
 	if checker.begin(run, KEYS, argv) then return checker.finish(false, true) end
-	if checker.seesAll then known = {} end
+	if checker.seesAll or find(mode, 'u') then known = {} end
+	-- IF relay
+	function watch(call)
+		return function(...)
+			local reply, failed = checker.relay(call, ...)
+			if failed then return call(unpack(failed)) end
+			return reply
+		end
+	end
+	-- END
 end
 
 -- line is where the script failed, or 0 if a tail call has removed its frame.
