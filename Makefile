@@ -2,7 +2,7 @@
 # Replaces the version in main.go for the targets build and package.
 VERSION     ?=
 STATICCHECK := go run honnef.co/go/tools/cmd/staticcheck@v0.8.2
-TOOLS       := ./testdata/lab ./testdata/lab/inuse ./testdata/lab/inuse/serve ./testdata/lab/launch ./testdata/lab/ledger ./testdata/lab/ports ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/driver ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire \
+TOOLS       := ./testdata/lab ./testdata/lab/inuse ./testdata/lab/inuse/serve ./testdata/lab/launch ./testdata/lab/ledger ./testdata/lab/ports ./testdata/lab/schemes ./testdata/bench ./testdata/suite ./testdata/benchmigrate ./testdata/chaos ./testdata/chaos/driver ./testdata/chaos/outage ./testdata/chaos/trial ./testdata/chaos/wire \
 	./testdata/clients/balancer ./testdata/clients/balancer/go-client ./testdata/metricstest ./testdata/runner ./testdata/typecheck ./testdata/sim/model ./testdata/sim/network
 PACKAGES    := ./... $(TOOLS)
 SOURCES     := main.go admin migrate raftstore router testdata

@@ -39,7 +39,7 @@ func byTarget(s *topology.State, j topology.Job) func(db int, key []byte) int {
 
 // indexRule scans the groups whose keys a rule job has yet to list, unless that has been done. Without an index, ruleKeysIn scans.
 func (r *run) indexRule(ctx context.Context, s *topology.State, j topology.Job) {
-	if rule, _ := s.Rule(j.Rule); rule.Kind == topology.RuleExact {
+	if rule, _ := s.Rule(j.Rule); rule.ListsKeys() {
 		return
 	}
 	groups, checksTargets := map[int]bool{}, newStaleKeys(s, j).suspect != nil
@@ -70,7 +70,7 @@ func (r *run) indexRule(ctx context.Context, s *topology.State, j topology.Job) 
 func (r *run) ruleKeysIn(s *topology.State, job uint64, group int, match mover.Match, targets ...int) mover.Lister {
 	rule, _ := s.Rule(s.Jobs[job].Rule)
 	list := mover.Scan(match)
-	if rule.Kind == topology.RuleExact {
+	if rule.ListsKeys() {
 		list = named(*rule.DB, rule.Keys())
 	} else if x, _ := r.indexes.use(keyOfIndex(s, job, group), 0, nil); x != nil {
 		var slots keyindex.Slots

@@ -47,7 +47,7 @@ func newStaleKeys(s *topology.State, j topology.Job) staleKeys {
 func strandsKeys(a topology.Affinity, r topology.Rule) bool {
 	return a.Kind == topology.AffinityScript && slices.ContainsFunc(a.Keys, func(k topology.KeyPrefix) bool {
 		overlaps := func(p string) bool { return strings.HasPrefix(p, k.Prefix) || strings.HasPrefix(k.Prefix, p) }
-		return (r.DB == nil || *r.DB == k.DB) && (len(r.Prefixes) == 0 || slices.ContainsFunc(r.Prefixes, overlaps))
+		return (r.DB == nil || *r.DB == k.DB) && (len(r.Prefixes) == 0 || slices.ContainsFunc(r.Literals(), overlaps))
 	})
 }
 

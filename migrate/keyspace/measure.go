@@ -35,11 +35,13 @@ type Survey struct {
 	// DB, if not nil, limits the survey to one database. Keys, if not nil, lists the keys to measure there, instead of a scan.
 	DB   *int
 	Keys []string
+	// Tagged adds a scan for the keys with a hash tag to Keys.
+	Tagged bool
 }
 
 // ForRule returns a Survey of the keys of a co-location rule. It counts those for which classify is not negative.
 func ForRule(t redis.Target, r topology.Rule, classify func(db int, key []byte) int) Survey {
-	return Survey{Target: t, Memory: true, DB: r.DB, Keys: r.Keys(), Classify: classify, Owns: func(class int) bool { return class >= 0 }}
+	return Survey{Target: t, Memory: true, DB: r.DB, Keys: r.Keys(), Tagged: r.Tags, Classify: classify, Owns: func(class int) bool { return class >= 0 }}
 }
 
 // Matching returns a Survey that measures the count and memory of the keys selected by match.
@@ -100,7 +102,17 @@ func Measure(ctx context.Context, s Survey) (Load, error) {
 		if s.MaxKeys > 0 && all > s.MaxKeys {
 			part.MaxKeys = max(1, s.MaxKeys*keys/all)
 		}
-		if err := load.addDatabase(ctx, c, part, db, keys); err != nil {
+		err := load.addDatabase(ctx, c, part, db, keys)
+		if part.Keys = nil; err == nil && s.Tagged {
+			part.Classify = func(db int, key []byte) int {
+				if len(topology.HashTag(key)) == len(key) {
+					return -1
+				}
+				return s.Classify(db, key)
+			}
+			err = load.addDatabase(ctx, c, part, db, keys)
+		}
+		if err != nil {
 			return Load{}, fmt.Errorf("database %d: %w", db, err)
 		}
 	}

@@ -29,15 +29,18 @@ type layer struct {
 type databaseRules struct {
 	whole    *placedRule
 	prefixes prefixTable
+	// patterns is sorted by precedence. The prefix of an entry is its pattern's lead.
+	patterns []prefixEntry
 }
 
 type placedRule struct {
 	*Rule
 	// owners holds the group of each slot, and is nil unless the rule is partial.
 	owners *[SlotCount]int
-	// replaced holds the rules of Rule.Replaces.
+	// replaced holds the rules of Rule.Replaces. For a partial RuleObject, it also holds the other rules of that kind.
 	replaced *Placement
-	// baseCRC is the checksum of Rule.Base.
+	// base is nil unless the rule has patterns. baseCRC is the checksum of the text that Rule.Base puts before the ID.
+	base    *Pattern
 	baseCRC uint32
 }
 
@@ -45,8 +48,9 @@ type placedRule struct {
 type prefixTable []prefixEntry
 
 type prefixEntry struct {
-	prefix string
-	rule   *placedRule
+	prefix  string
+	rule    *placedRule
+	pattern *Pattern
 }
 
 // Placement compiles the state's rules. Callers should keep the result rather than call it for each key.
@@ -60,6 +64,13 @@ func (s *State) compile(rules []Rule) *Placement {
 	layers := map[RuleKind]*layer{RuleObject: &p.objects, RuleExact: &p.exact, RulePin: &p.pins, RuleSplit: &p.splits}
 	for i := range rules {
 		r := &placedRule{Rule: &rules[i], replaced: s.compile(rules[i].former()), baseCRC: crc32.ChecksumIEEE([]byte(rules[i].Base))}
+		if r.HasPatterns() {
+			r.base = cmp.Or(ParsePattern(r.Base), ParsePattern(AnyID))
+			r.baseCRC = crc32.ChecksumIEEE(r.base.chunks[0].text)
+		}
+		if r.Partial() && r.Kind == RuleObject {
+			r.replaced = s.compile(slices.DeleteFunc(withoutRule(rules, r.Name), func(o Rule) bool { return o.Kind != RuleObject || !r.Overlaps(o) }))
+		}
 		if r.Partial() {
 			r.owners = new([SlotCount]int)
 			for slot := range s.Slots {
@@ -69,7 +80,7 @@ func (s *State) compile(rules []Rule) *Placement {
 		layers[r.Kind].add(r)
 		p.addResidents(r)
 		for _, prefix := range r.Prefixes {
-			if base := r.BaseOf(prefix); r.Kind == RuleObject && !slices.Contains(p.kin[base], prefix) {
+			if base := r.BaseOf(prefix); r.Separator != "" && !slices.Contains(p.kin[base], prefix) {
 				p.kin[base] = append(p.kin[base], prefix)
 			}
 		}
@@ -78,6 +89,9 @@ func (s *State) compile(rules []Rule) *Placement {
 		l.everywhere = l.everywhere.sorted()
 		for i, db := range l.databases {
 			l.databases[i].prefixes = db.prefixes.sorted()
+			slices.SortFunc(db.patterns, func(a, b prefixEntry) int {
+				return cmp.Or(len(b.prefix)-len(a.prefix), len(b.pattern.Literal())-len(a.pattern.Literal()), cmp.Compare(a.pattern.text, b.pattern.text))
+			})
 		}
 	}
 	for _, r := range rules {
@@ -115,9 +129,17 @@ func (l *layer) add(r *placedRule) {
 		if table = &db.prefixes; len(r.Prefixes) == 0 {
 			db.whole = r
 		}
+		if r.HasPatterns() {
+			for _, text := range r.Prefixes {
+				if p := ParsePattern(text); p != nil {
+					db.patterns = append(db.patterns, prefixEntry{p.Lead(), r, p})
+				}
+			}
+			return
+		}
 	}
 	for _, prefix := range r.Literals() {
-		*table = append(*table, prefixEntry{prefix, r})
+		*table = append(*table, prefixEntry{prefix: prefix, rule: r})
 	}
 }
 
@@ -130,6 +152,13 @@ func (l *layer) find(db int, tag []byte) *prefixEntry {
 	}
 	if db < len(l.databases) {
 		return l.databases[db].prefixes.find(tag)
+	}
+	return nil
+}
+
+func (l *layer) patterns(db int) []prefixEntry {
+	if db < len(l.databases) {
+		return l.databases[db].patterns
 	}
 	return nil
 }
@@ -159,70 +188,84 @@ func (p *Placement) Locate(db int, key []byte) (slot int, by *Rule) {
 	if p == nil {
 		return hashSlot(tag), nil
 	}
-	return p.locate(db, key, tag, len(tag) == len(key))
+	return p.locate(db, tag, len(tag) == len(key))
 }
 
-// locate implements Locate. untagged says whether a RuleExact can match the key.
-func (p *Placement) locate(db int, key, tag []byte, untagged bool) (slot int, by *Rule) {
+// locate implements Locate. untagged says whether a RuleExact without Tags can match the key.
+func (p *Placement) locate(db int, tag []byte, untagged bool) (slot int, by *Rule) {
 	if p.objects.empty() {
 		slot = hashSlot(tag)
 	} else {
 		slot, by = p.locateObject(db, tag)
 	}
-	if p.hasExact[slot] && untagged {
-		if e := p.exact.find(db, key); e != nil {
-			slot, by = e.rule.place(db, key, e.rule.Slot, slot, by)
+	if p.hasExact[slot] {
+		if e := p.exact.find(db, tag); e != nil && (untagged || e.rule.Tags) {
+			slot, by = e.rule.place(db, tag, untagged, e.rule.Slot, slot, by)
 		}
 	}
 	if p.pins.empty() {
 		return slot, by
 	}
 	if e := p.pins.find(db, tag); e != nil {
-		slot, by = e.rule.place(db, key, e.rule.Slot, slot, by)
+		slot, by = e.rule.place(db, tag, untagged, e.rule.Slot, slot, by)
 	}
 	if r := p.pins.whole(db); r != nil {
-		slot, by = r.place(db, key, r.Slot, slot, by)
+		slot, by = r.place(db, tag, untagged, r.Slot, slot, by)
 	}
 	return slot, by
 }
 
 // locateObject is like Locate for a hash tag, with only the rules for objects.
 func (p *Placement) locateObject(db int, tag []byte) (slot int, by *Rule) {
-	switch e := p.objects.find(db, tag); {
+	switch e, id := p.findObject(db, tag); {
 	case e == nil:
 		return hashSlot(tag), nil
 	case e.rule.owners == nil:
-		return e.slot(tag), e.rule.Rule
+		return e.slot(tag, id), e.rule.Rule
 	default:
-		return e.rule.place(db, tag, e.slot(tag), hashSlot(tag), nil)
+		return e.rule.place(db, tag, true, e.slot(tag, id), hashSlot(tag), nil)
 	}
+}
+
+// findObject returns the entry of the RuleObject that matches a tag, or nil, and the tag's ID. The longest prefix or lead takes precedence,
+// then a pattern over a prefix, and then the pattern with more literal text.
+func (p *Placement) findObject(db int, tag []byte) (_ *prefixEntry, id []byte) {
+	e, patterns := p.objects.find(db, tag), p.objects.patterns(db)
+	for i := 0; i < len(patterns) && (e == nil || len(patterns[i].prefix) >= len(e.prefix)); i++ {
+		if id = patterns[i].pattern.Match(tag); id != nil {
+			return &patterns[i], id
+		}
+	}
+	if e != nil {
+		id = tag[len(e.prefix):]
+		if end := bytes.IndexByte(id, e.rule.Separator[0]); end >= 0 {
+			id = id[:end]
+		}
+	}
+	return e, id
 }
 
 // slot returns the slot of a tag's object.
-func (e *prefixEntry) slot(tag []byte) int {
+func (e *prefixEntry) slot(tag, id []byte) int {
 	if e.rule.Base == "" {
-		return hashSlot(e.object(tag))
+		return hashSlot(tag[:len(e.prefix)+len(id)])
 	}
-	return int(crc32.Update(e.rule.baseCRC, crc32.IEEETable, e.object(tag)[len(e.prefix):]) % SlotCount)
-}
-
-// object truncates a tag after its ID.
-func (e *prefixEntry) object(tag []byte) []byte {
-	if end := bytes.IndexByte(tag[len(e.prefix):], e.rule.Separator[0]); end >= 0 {
-		return tag[:len(e.prefix)+end]
+	sum := crc32.Update(e.rule.baseCRC, crc32.IEEETable, id)
+	if e.pattern != nil {
+		sum = crc32.Update(sum, crc32.IEEETable, e.rule.base.chunks[1].text)
 	}
-	return tag
+	return int(sum % SlotCount)
 }
 
 // place returns a key's slot and the rule that determines it. Normally these are the parameter home and r. If r's job has yet to move the
 // key, the key stays where a rule that r replaces has put it. Without such a rule, place returns the parameters slot and by, which are the
 // key's slot and rule without r.
-func (r *placedRule) place(db int, key []byte, home, slot int, by *Rule) (int, *Rule) {
+func (r *placedRule) place(db int, tag []byte, untagged bool, home, slot int, by *Rule) (int, *Rule) {
 	if r.owners == nil {
 		return home, r.Rule
 	}
 	if r.replaced != nil {
-		if formerSlot, former := r.replaced.Locate(db, key); former != nil {
+		if formerSlot, former := r.replaced.locate(db, tag, untagged); former != nil {
 			slot, by = formerSlot, former
 		}
 	}
@@ -240,27 +283,35 @@ func (r *placedRule) excepts(slot, home int) bool {
 // Tag returns the text that a key shares with the keys that its application expects in the same slot. That is the key's HashTag,
 // or its object's base and ID if a RuleObject matches it.
 func (p *Placement) Tag(db int, key []byte) []byte {
-	tag, e := p.ownTag(db, key)
-	if e != nil && e.rule.BaseOf(e.prefix) != e.prefix {
-		return append([]byte(e.rule.Base), tag[len(e.prefix):]...)
+	switch tag, e, id := p.ownTag(db, key); {
+	case e != nil && e.pattern != nil:
+		return e.rule.base.Expand(id)
+	case e != nil && e.rule.BaseOf(e.prefix) != e.prefix:
+		return append([]byte(e.rule.Base), id...)
+	default:
+		return tag
 	}
-	return tag
 }
 
-// ownTag is like Tag, but keeps the key's prefix. It also returns the entry of the complete RuleObject that matches, or nil.
-func (p *Placement) ownTag(db int, key []byte) ([]byte, *prefixEntry) {
-	tag := HashTag(key)
-	if p != nil {
-		if e := p.objects.find(db, tag); e != nil && e.rule.owners == nil {
-			return e.object(tag), e
-		}
+// ownTag returns a key's hash tag, which a rule with a Separator truncates after the ID. It also returns the entry of the complete
+// RuleObject that matches, or nil, and the ID.
+func (p *Placement) ownTag(db int, key []byte) (tag []byte, _ *prefixEntry, id []byte) {
+	if tag = HashTag(key); p == nil {
+		return tag, nil, nil
 	}
-	return tag, nil
+	switch e, id := p.findObject(db, tag); {
+	case e == nil || e.rule.owners != nil:
+		return tag, nil, nil
+	case e.pattern == nil:
+		return tag[:len(e.prefix)+len(id)], e, id
+	default:
+		return tag, e, id
+	}
 }
 
 // InObject reports whether a complete RuleObject matches a key, even if another rule takes precedence.
 func (p *Placement) InObject(db int, key []byte) bool {
-	_, e := p.ownTag(db, key)
+	_, e, _ := p.ownTag(db, key)
 	return e != nil
 }
 

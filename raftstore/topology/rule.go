@@ -18,30 +18,37 @@ const RuleBaseFormat Format = 10
 // RulePatternFormat is the first format with patterns in a RuleObject, Rule.Tags and Automatic.Sample.
 const RulePatternFormat Format = 11
 
-// RuleKind says what a rule does with the keys that it matches. Only a RuleSplit can overlap a rule of its own kind. Where rules of different kinds do,
-// RulePin takes precedence over RuleExact, and that over RuleObject.
+// RuleKind says what a rule does with the keys that it matches. RulePin takes precedence over RuleExact, and that over RuleObject.
+// Only a RuleSplit and a rule with patterns can overlap a rule of their own kind; see Placement.findObject.
 type RuleKind string
 
 const (
 	// RulePin puts the keys in the rule's slot.
 	RulePin RuleKind = ""
-	// RuleExact is like RulePin, but each of its Prefixes is the ExactKey of one key without a hash tag. Keys that have this name as
-	// their tag stay where they are, so its job needs no scan.
+	// RuleExact is like RulePin, but each of its Prefixes is the ExactKey of one key without a hash tag. See also Rule.Tags.
 	RuleExact RuleKind = "exact"
-	// RuleObject hashes a key by its prefix and the ID that follows, up to the next Separator. It has no slot.
+	// RuleObject hashes a key by its prefix and the ID that follows, up to the next Separator. Without a Separator, each of its
+	// Prefixes is a Pattern that finds the ID. It has no slot.
 	RuleObject RuleKind = "object"
 	// RuleSplit moves no keys, but lets transactions on them run separately on each group. It has no slot.
 	RuleSplit RuleKind = "split"
 )
 
-// basedKind is the encoding of RuleObject in a rule with a Base. An older codis command rejects it, whereas it would ignore the unknown
-// field, and back up or rewind keys in the wrong groups.
-const basedKind = "based-object"
+// These encode the kind of a rule that needs a newer format. An older codis command rejects them, whereas it would ignore an unknown field,
+// and back up or rewind keys in the wrong groups.
+const (
+	basedKind   = "based-object"
+	patternKind = "pattern-object"
+	tagsKind    = "exact-tags"
+)
 
 // UnmarshalText implements encoding.TextUnmarshaler. It rejects unknown values.
 func (k *RuleKind) UnmarshalText(text []byte) error {
-	if string(text) == basedKind {
+	switch string(text) {
+	case basedKind, patternKind:
 		text = []byte(RuleObject)
+	case tagsKind:
+		text = []byte(RuleExact)
 	}
 	return decodeEnum(k, text, RulePin, RuleExact, RuleObject, RuleSplit)
 }
@@ -71,17 +78,31 @@ type Rule struct {
 	// ExceptPairs replaces Except in a RuleObject, whose keys move from every group to every other. It is sorted.
 	ExceptPairs []GroupPair `json:"except_pairs,omitempty"`
 	// Base, if set in a RuleObject, replaces a key's prefix before hashing. With the base user:, tags:7 has the slot of user:7.
+	// In a rule with patterns, it is the closed Pattern of the text that is hashed.
 	Base string `json:"base,omitempty"`
+	// Tags is set if a RuleExact also places the keys that have one of its names as their hash tag. Its job then needs a scan.
+	Tags bool `json:"tags,omitempty"`
 }
 
 // MarshalJSON implements json.Marshaler.
 func (r Rule) MarshalJSON() ([]byte, error) {
 	type fields Rule
-	if r.Kind == RuleObject && r.hasBase() {
+	switch {
+	case r.HasPatterns():
+		r.Kind = patternKind
+	case r.Kind == RuleObject && r.hasBase():
 		r.Kind = basedKind
+	case r.Kind == RuleExact && r.Tags:
+		r.Kind = tagsKind
 	}
 	return json.Marshal(fields(r))
 }
+
+// HasPatterns reports whether the rule's Prefixes are patterns.
+func (r Rule) HasPatterns() bool { return r.Kind == RuleObject && r.Separator == "" }
+
+// ListsKeys reports whether Keys returns all keys of the rule, so that finding them needs no scan.
+func (r Rule) ListsKeys() bool { return r.Kind == RuleExact && !r.Tags }
 
 // hasBase reports whether the rule, or one that it replaces, has a Base.
 func (r Rule) hasBase() bool { return r.Base != "" || slices.ContainsFunc(r.former(), Rule.hasBase) }
@@ -102,11 +123,12 @@ type FormerRule struct {
 	Kind      RuleKind   `json:"kind,omitempty"`
 	Separator string     `json:"separator,omitempty"`
 	Base      string     `json:"base,omitempty"`
+	Tags      bool       `json:"tags,omitempty"`
 }
 
 // Rule returns the rule as it was.
 func (f FormerRule) Rule() Rule {
-	return Rule{Name: f.Name, DB: f.DB, Prefixes: f.Prefixes, Slot: f.Slot, Auto: f.Auto, Kind: f.Kind, Separator: f.Separator, Base: f.Base}
+	return Rule{Name: f.Name, DB: f.DB, Prefixes: f.Prefixes, Slot: f.Slot, Auto: f.Auto, Kind: f.Kind, Separator: f.Separator, Base: f.Base, Tags: f.Tags}
 }
 
 func (r Rule) former() (rules []Rule) {
@@ -134,12 +156,16 @@ func ExactKey(name []byte) string {
 	return strings.ReplaceAll(quoted[1:len(quoted)-1], "{", `\x7b`) + Exact
 }
 
-// Literals returns the rule's Prefixes without the escapes of ExactKey.
-func (r Rule) Literals() []string {
-	if r.Kind != RuleExact {
+// Literals returns the rule's Prefixes without the escapes of ExactKey. For patterns it returns their leads, which can be empty.
+func (r Rule) Literals() (literals []string) {
+	if r.Kind != RuleExact && !r.HasPatterns() {
 		return r.Prefixes
 	}
-	var literals []string
+	for i := 0; r.HasPatterns() && i < len(r.Prefixes); i++ {
+		if p := ParsePattern(r.Prefixes[i]); p != nil {
+			literals = append(literals, p.Lead())
+		}
+	}
 	for _, name := range r.Keys() {
 		literals = append(literals, name+Exact)
 	}
@@ -165,20 +191,20 @@ func (r Rule) equal(o Rule) bool {
 // same reports whether two rules are equal, ignoring the fields that track a job's progress.
 func (r Rule) same(o Rule) bool {
 	return r.Name == o.Name && r.Slot == o.Slot && r.database() == o.database() && slices.Equal(r.Prefixes, o.Prefixes) &&
-		r.Kind == o.Kind && r.Separator == o.Separator && r.Base == o.Base
+		r.Kind == o.Kind && r.Separator == o.Separator && r.Base == o.Base && r.Tags == o.Tags
 }
 
 // covers reports whether o is a prefix rule of the same kind, and r matches every key that o matches.
 func (r Rule) covers(o Rule) bool {
-	if len(o.Prefixes) == 0 || r.Kind != o.Kind || r.DB != nil && r.database() != o.database() {
+	if len(o.Prefixes) == 0 || r.Kind != o.Kind || r.HasPatterns() != o.HasPatterns() || o.Tags && !r.Tags || r.DB != nil && r.database() != o.database() {
 		return false
 	}
 	return len(r.Prefixes) == 0 || !slices.ContainsFunc(o.Prefixes, func(p string) bool {
-		return !slices.ContainsFunc(r.Prefixes, func(wider string) bool { return strings.HasPrefix(p, wider) })
+		return !slices.ContainsFunc(r.Prefixes, func(wider string) bool { return p == wider || !r.HasPatterns() && strings.HasPrefix(p, wider) })
 	})
 }
 
-// Overlaps reports whether some key matches both rules.
+// Overlaps reports whether some key matches both rules. Of a pattern, it considers only the lead.
 func (r Rule) Overlaps(o Rule) bool {
 	if r.DB != nil && o.DB != nil && *r.DB != *o.DB {
 		return false
@@ -216,6 +242,8 @@ func (r Rule) scope() string {
 		return fmt.Sprintf("database %d", *r.DB)
 	case r.Kind == RuleExact:
 		text = fmt.Sprintf("keys %q", r.Keys())
+	case r.HasPatterns():
+		text = fmt.Sprintf("patterns %q", r.Prefixes)
 	}
 	if r.DB != nil {
 		text += fmt.Sprintf(" in database %d", *r.DB)
@@ -225,10 +253,12 @@ func (r Rule) scope() string {
 
 // effect describes what the rule does with its keys.
 func (r Rule) effect() string {
-	switch r.Kind {
-	case RuleObject:
+	switch {
+	case r.HasPatterns():
+		return "per object"
+	case r.Kind == RuleObject:
 		return fmt.Sprintf("per object (separator %s)", r.Separator)
-	case RuleSplit:
+	case r.Kind == RuleSplit:
 		return "to split transactions"
 	}
 	return fmt.Sprint("in slot ", r.Slot)

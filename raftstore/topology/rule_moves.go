@@ -3,6 +3,7 @@ package topology
 import (
 	"cmp"
 	"slices"
+	"strings"
 )
 
 // This file derives the work of a rule job, and records its progress in the rule.
@@ -15,7 +16,9 @@ func (s *State) slotsWithout(r Rule) (slots []int) {
 	case RuleExact:
 		without := s.PlacementWithout(r)
 		for _, name := range r.Keys() {
-			slots = append(slots, without.Slot(*r.DB, []byte(name)))
+			if slots = append(slots, without.Slot(*r.DB, []byte(name))); r.Tags && !strings.Contains(name, "}") {
+				slots = append(slots, without.Slot(*r.DB, []byte("{"+name+"}")))
+			}
 		}
 		slices.Sort(slots)
 		return slices.Compact(slots)

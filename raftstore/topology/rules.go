@@ -54,9 +54,27 @@ func (s *State) replacedBy(b RuleAdd) (replaced []FormerRule, _ error) {
 			return nil, refuse(CodeBadArg, "the new rule does not widen rule %s, which matches %s", old.Name, old.scope()).
 				hint("include those keys, or first run CODIS.COLOCATE DEL %s", old.Name)
 		}
-		replaced = append(replaced, FormerRule{old.Name, old.DB, old.Prefixes, old.Slot, old.Auto, old.Kind, old.Separator, old.Base})
+		replaced = append(replaced, FormerRule{old.Name, old.DB, old.Prefixes, old.Slot, old.Auto, old.Kind, old.Separator, old.Base, old.Tags})
+		if shadowed := s.patternBetween(r, old); shadowed != "" {
+			return nil, refuse(CodeExists, "rule %s would take keys of rule %s, which the new rule replaces", shadowed, old.Name).
+				hint("first run CODIS.COLOCATE DEL %s", old.Name)
+		}
 	}
 	return replaced, nil
+}
+
+// patternBetween returns the name of a rule with a pattern that takes precedence over r, but not over the narrower rule that r replaces, or
+// "". The job for r would not move that pattern's keys.
+func (s *State) patternBetween(r, old Rule) string {
+	for _, other := range s.Rules {
+		if other.HasPatterns() && old.Separator != "" && other.Overlaps(old) && slices.ContainsFunc(other.Literals(), func(lead string) bool {
+			return slices.ContainsFunc(old.Prefixes, func(p string) bool { return p != lead && strings.HasPrefix(p, lead) }) &&
+				slices.ContainsFunc(r.Prefixes, func(p string) bool { return strings.HasPrefix(lead, p) })
+		}) {
+			return other.Name
+		}
+	}
+	return ""
 }
 
 // withRule returns a sorted copy of rules in which r is added or replaced.
@@ -135,6 +153,12 @@ func (r Rule) checkAfter(rules []Rule) *Error {
 func (r Rule) checkKind() *Error {
 	isExact := func(p string) bool { return strings.HasSuffix(p, Exact) }
 	switch {
+	case r.Tags && r.Kind != RuleExact:
+		return refuse(CodeBadArg, "rule %s: hash tags belong to a rule for exact keys", r.Name)
+	case r.HasPatterns() && r.Base != "":
+		if base := ParsePattern(r.Base); base == nil || !base.Closed() || r.DB == nil || r.Slot != 0 || len(r.Prefixes) == 0 || len(r.Literals()) < len(r.Prefixes) {
+			return refuse(CodeBadArg, "rule %s has an invalid pattern, or no database", r.Name)
+		}
 	case (r.Kind == RuleObject) != (r.Separator != ""):
 		return refuse(CodeBadArg, "rule %s: a separator belongs to a rule for objects", r.Name)
 	case r.Base != "" && (r.Kind != RuleObject || len(r.Base) > MaxPrefixLength || !utf8.ValidString(r.Base) || strings.Contains(r.Base, "{")):
@@ -166,7 +190,7 @@ func (r Rule) check() *Error {
 		return refuse(CodeBadArg, "database %d is out of range", *r.DB)
 	}
 	longest := MaxPrefixLength
-	if r.Kind == RuleExact {
+	if r.Kind == RuleExact || r.HasPatterns() {
 		longest = MaxExactLength
 	}
 	for i, p := range r.Prefixes {
@@ -175,6 +199,8 @@ func (r Rule) check() *Error {
 			return refuse(CodeBadArg, "a prefix cannot be empty").hint("to match all keys of a database, give only the database")
 		case len(p) > longest || !utf8.ValidString(p):
 			return refuse(CodeBadArg, "prefix %.64q must be UTF-8 text of at most %d bytes", p, longest)
+		case r.HasPatterns() && !slices.Contains(r.Prefixes[:i], p):
+			continue
 		case strings.Contains(strings.TrimSuffix(p, Exact), "{") || p == Exact && r.Kind != RuleExact:
 			return refuse(CodeBadArg, "prefix %q contains a brace", p).hint("a key with a hash tag is matched by its tag alone, so give a prefix of the text inside the braces")
 		}
@@ -189,7 +215,7 @@ func (r Rule) checkAgainst(other Rule) *Error {
 	switch {
 	case r.Name == other.Name:
 		return refuse(CodeExists, "rule %s already exists", r.Name)
-	case r.Kind != other.Kind || r.Kind == RuleSplit:
+	case r.Kind != other.Kind || r.Kind == RuleSplit || r.HasPatterns() != other.HasPatterns():
 		return nil
 	case r.DB == nil || other.DB == nil:
 	case *r.DB != *other.DB:
@@ -198,7 +224,7 @@ func (r Rule) checkAgainst(other Rule) *Error {
 		return refuse(CodeExists, "rule %s overlaps rule %s in database %d", r.Name, other.Name, *r.DB)
 	}
 	for _, p := range r.Prefixes {
-		if theirs, ok := overlapping(other.Prefixes, p); ok {
+		if theirs, ok := overlapping(other.Prefixes, p); ok && (!r.HasPatterns() || slices.Contains(other.Prefixes, p)) {
 			return refuse(CodeExists, "prefix %q overlaps prefix %q of rule %s", p, theirs, other.Name)
 		}
 	}

@@ -31,6 +31,10 @@ type Automatic struct {
 	Obstacle string `json:"obstacle,omitempty"`
 	// Splittable is set if a RuleSplit would also serve the request.
 	Splittable bool `json:"splittable,omitempty"`
+	// Tagged is set if a RuleExact was added for keys with a hash tag. It is in use even if no key has one of its names.
+	Tagged bool `json:"tagged,omitempty"`
+	// Sample holds the ExactKey of that request's first hash tags. Later requests are compared with them to find the part that varies.
+	Sample []string `json:"sample,omitempty"`
 }
 
 // AutoRules reports whether the leader adds rules for cross-slot requests.
@@ -60,6 +64,9 @@ func (s *State) Superseded(r Rule) (names []string) {
 	for _, old := range s.Rules {
 		if old.Auto == nil || !r.Overlaps(old) || r.covers(old) {
 			continue
+		}
+		if old.HasPatterns() && !slices.ContainsFunc(old.Literals(), func(lead string) bool { return slices.Contains(r.Prefixes, lead) }) {
+			continue // r takes precedence, or the pattern is for other keys
 		}
 		if r.Kind == RuleObject || old.Kind == RulePin && (r.Kind == RulePin || old.ServesTransactions()) {
 			names = append(names, old.Name)
@@ -92,6 +99,8 @@ func (s *State) accept(r Rule) {
 // since returns the format that the rule's own fields need.
 func (r Rule) since() Format {
 	switch {
+	case r.HasPatterns() && r.Base != "", r.Tags, r.Auto != nil && (r.Auto.Sample != nil || r.Auto.Tagged):
+		return RulePatternFormat
 	case r.hasBase():
 		return RuleBaseFormat
 	case r.Kind != RulePin || r.Separator != "" || r.ExceptPairs != nil || r.Auto != nil && (r.Auto.Obstacle != "" || r.Auto.Splittable):

@@ -39,17 +39,39 @@ func (p *Placement) Scope(dst Scope, db, slot int, keys [][]byte) Scope {
 	dst = p.appendResidents(dst, db, slot)
 	var last []byte
 	for i, key := range keys {
-		tag, e := p.ownTag(db, key)
+		tag, e, id := p.ownTag(db, key)
 		if i > 0 && bytes.Equal(tag, last) {
 			continue
 		}
-		if dst, last = p.appendTag(dst, db, slot, tag), tag; e == nil {
+		if dst, last = p.appendTag(dst, db, slot, tag), tag; p == nil {
 			continue
 		}
-		for _, prefix := range p.kin[e.rule.BaseOf(e.prefix)] {
-			if prefix != e.prefix {
-				dst = p.appendTag(dst, db, slot, append([]byte(prefix), tag[len(e.prefix):]...))
+		if e != nil && e.pattern == nil {
+			for _, prefix := range p.kin[e.rule.BaseOf(e.prefix)] {
+				if prefix != e.prefix {
+					dst = p.appendTag(dst, db, slot, append([]byte(prefix), id...))
+				}
 			}
+		}
+		if len(p.objects.patterns(db)) > 0 {
+			dst = p.appendAliases(dst, db, slot, tag)
+		}
+	}
+	return dst
+}
+
+// appendAliases appends the selectors for the other tags to which closed patterns give the Tag of the given one.
+func (p *Placement) appendAliases(dst Scope, db, slot int, own []byte) Scope {
+	shared := p.Tag(db, own)
+	add := func(tag []byte) {
+		if !bytes.Equal(tag, own) && bytes.Equal(p.Tag(db, tag), shared) {
+			dst = p.appendTag(dst, db, slot, tag)
+		}
+	}
+	add(shared)
+	for _, e := range p.objects.patterns(db) {
+		if id := e.rule.base.Match(shared); id != nil && e.pattern.Closed() {
+			add(e.pattern.Expand(id))
 		}
 	}
 	return dst
@@ -64,7 +86,7 @@ func (p *Placement) appendResidents(dst Scope, db, slot int) Scope {
 			continue
 		}
 		for _, literal := range r.Literals() {
-			one := selectorOf(r.Kind, literal)
+			one := selectorOf(r, literal)
 			// A rule that takes precedence may have the keys.
 			if r.Kind == RulePin && p.pins.whole(db) == nil || p.Slot(db, []byte(one.Text)) == slot {
 				dst = append(dst, one)
@@ -74,9 +96,9 @@ func (p *Placement) appendResidents(dst Scope, db, slot int) Scope {
 	return dst
 }
 
-func selectorOf(kind RuleKind, literal string) Selector {
+func selectorOf(r *Rule, literal string) Selector {
 	switch text, exact := strings.CutSuffix(literal, Exact); {
-	case kind == RuleExact:
+	case r.ListsKeys():
 		return Selector{Kind: SelectKey, Text: text}
 	case exact:
 		return Selector{Kind: SelectTag, Text: text}
@@ -94,16 +116,29 @@ func (p *Placement) appendTag(dst Scope, db, slot int, tag []byte) Scope {
 	if pin := p.pins.find(db, tag); pin != nil && pin.rule.owners == nil { // appendResidents handles the keys of this rule
 		return dst
 	}
-	if home, _ := p.locate(db, tag, tag, false); home != slot {
-		return dst
+	home, by := p.locate(db, tag, false)
+	hasTag := home == slot
+	if by != nil && by.Tags { // it has not taken the other members of the object
+		home, _ = p.locateObject(db, tag)
 	}
-	dst = p.exact.appendExclusions(dst, db, own.Text+Exact)
-	if e := p.objects.find(db, tag); e != nil && e.rule.owners == nil && p.pins.whole(db) == nil {
-		members := own.Text + e.rule.Separator
+	if e := p.exact.find(db, tag); hasTag && e != nil && !e.rule.Tags {
+		dst = append(dst, Selector{Kind: SelectKey, Text: own.Text, Excludes: true})
+	} else if hasTag && e != nil && e.rule.owners != nil { // a rule that it replaces may have the key alone
+		dst = append(dst, Selector{Kind: SelectKey, Text: own.Text, Excludes: p.Slot(db, tag) != slot})
+	}
+	if e, id := p.findObject(db, tag); home == slot && e != nil && e.pattern == nil && e.rule.owners == nil && p.pins.whole(db) == nil {
+		members := string(tag[:len(e.prefix)+len(id)]) + e.rule.Separator
 		dst = p.pins.appendExclusions(p.exact.appendExclusions(dst, db, members), db, members)
-		dst = append(dst, Selector{Kind: SelectPrefix, Text: members})
+		if !slices.ContainsFunc(p.objects.patterns(db), func(other prefixEntry) bool { // it may take some of them
+			return len(other.prefix) >= len(e.prefix) && (strings.HasPrefix(members, other.prefix) || strings.HasPrefix(other.prefix, members))
+		}) {
+			dst = append(dst, Selector{Kind: SelectPrefix, Text: members})
+		}
 	}
-	return append(dst, own)
+	if hasTag {
+		dst = append(dst, own)
+	}
+	return dst
 }
 
 // appendExclusions excludes the keys of the layer that start with a prefix.
@@ -115,7 +150,7 @@ func (l *layer) appendExclusions(dst Scope, db int, prefix string) Scope {
 	for _, t := range tables {
 		at, _ := slices.BinarySearchFunc(t, prefix, func(e prefixEntry, prefix string) int { return strings.Compare(e.prefix, prefix) })
 		for ; at < len(t) && strings.HasPrefix(t[at].prefix, prefix); at++ {
-			one := selectorOf(t[at].rule.Kind, t[at].prefix)
+			one := selectorOf(t[at].rule.Rule, t[at].prefix)
 			one.Excludes = true
 			dst = append(dst, one)
 		}

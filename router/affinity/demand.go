@@ -17,7 +17,7 @@ type Demand struct {
 	Names []Key `json:"names,omitempty"`
 	// Objects lists the objects that all keys belong to, the outermost first.
 	Objects []Object `json:"objects,omitempty"`
-	// Compound, if not nil, is an object with several prefixes. It is not in Objects, where an older leader would ignore Object.Others.
+	// Compound, if not nil, is an object with several prefixes. Only a leader of version 1.1 reads it.
 	Compound *Object `json:"compound,omitempty"`
 	// Batch is set for a batch, which gets a rule only for its object, and is otherwise split.
 	Batch bool `json:"batch,omitempty"`

@@ -109,40 +109,15 @@ func objectsBy(separator, common string, names []string) (objects []Object) {
 	return objects
 }
 
-// compoundOf returns the object of keys that have the same ID after different prefixes, such as user:7 and tags:7, or nil. The ID is the
-// first generated field after the common ones, or else the last field.
+// compoundOf returns the object of keys that have the same generated ID after different prefixes, such as user:7 and tags:7, or nil.
 func compoundOf(keys []Key) *Object {
-	names, common := tagsOf(keys)
-	start, o := strings.LastIndexByte(common, ':')+1, Object{Separator: ":", Evidence: innerIDEvidence}
-	var prefixes []string
-	for i, name := range names {
-		head := stem(name[start:])
-		if head == name[start:] {
-			o.Evidence = nameEvidence
-		}
-		if colon := strings.LastIndexByte(head, ':'); colon >= 0 {
-			head = head[:colon+1]
-		}
-		prefix := name[:start+len(head)]
-		id, _ := idOf(name, prefix, o.Separator)
-		if head == "" || id == "" || i > 0 && id != o.ID || keys[i].Prefix || ruleText([]byte(prefix)) != prefix {
-			return nil
-		}
-		if o.ID = id; slices.Contains(prefixes, prefix) {
-			continue
-		}
-		nested := slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(p, prefix) || strings.HasPrefix(prefix, p) })
-		if prefixes = append(prefixes, prefix); nested || len(prefixes) > maxObjectKeys {
-			return nil
+	for r := range sharedFields(distinctTags(keys)) {
+		if o := r.object(nil); r.generated && o != nil && o.Others != "" {
+			o.Evidence = innerIDEvidence
+			return o
 		}
 	}
-	if len(prefixes) < 2 {
-		return nil
-	}
-	// The keys with the first prefix stay in their slots. The shortest prefix is usually that of the record itself.
-	slices.SortStableFunc(prefixes, func(a, b string) int { return len(a) - len(b) })
-	o.Prefix, o.Others = prefixes[0], "{"+strings.Join(prefixes[1:], "{")
-	return &o
+	return nil
 }
 
 // batchObjectOf returns the object whose parts a batch writes, or nil. Unrelated cache entries also share text that looks like an ID,

@@ -1,6 +1,7 @@
 package affinity
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -97,19 +98,14 @@ type planning struct {
 	unchecked bool
 	// reunion is set if the keys share a tag or an object, and only a RuleExact has separated them.
 	reunion bool
+	// trying is set if a RuleExact may move a hash tag, or a key out of its object, because a rule for objects is likely to follow.
+	trying bool
 }
 
 func newPlanning(s *topology.State, p *topology.Placement, d Demand) planning {
-	pl := planning{d, s, p, (d.Script || d.Undeclared) && s.Setting("script-keys") != "check", len(d.Names) > 1 && Use{Keys: d.Names}.HasOneTag(p)}
-	switch {
-	case pl.unchecked:
+	pl := planning{d, s, p, (d.Script || d.Undeclared) && s.Setting("script-keys") != "check", len(d.Names) > 1 && Use{Keys: d.Names}.HasOneTag(p), false}
+	if pl.unchecked {
 		pl.Family = d.generous()
-	case d.Compound == nil || s.Format < topology.RuleBaseFormat:
-	case !d.Undeclared:
-		pl.Objects = append(slices.Clip(d.Objects), *d.Compound)
-	case d.Compound.Evidence == innerIDEvidence: // each rule for exact keys could cost the script a failed call
-		pl.Objects = append(slices.Clip(d.Objects), *d.Compound)
-		pl.Objects[len(d.Objects)].Evidence = 0
 	}
 	return pl
 }
@@ -133,20 +129,31 @@ func Options(s *topology.State, p *topology.Placement, d Demand) (options []Opti
 		add(pl.batchOption())
 		return options
 	}
-	object := pl.objectOption()
+	// A script's undeclared keys may have any suffix, which only a rule with a separator covers.
+	var object *Option
+	learned := pl.learn()
+	if d.Names == nil || pl.Undeclared || pl.unchecked {
+		object = pl.objectOption()
+	}
+	object = cmp.Or(object, learned.option)
 	joinsExact := object != nil && pl.isOverridden(topology.RuleExact) // these keys need another RuleExact in any case
 	if !joinsExact {
 		add(object)
 	}
 	family, repeated := pl.family()
-	exact := pl.exactOption(family)
+	awaits := pl.awaitsEvidence(family)
+	repeated = repeated && !awaits
+	hasID := len(pl.Objects) > 0 || learned.trial != nil && learned.trial.generated
+	pl.trying = s.Format >= topology.RulePatternFormat && (pl.Reach == nil || !pl.Open) && !repeated &&
+		(awaits || learned.trial != nil && (learned.trial.generated || !pl.mayBeNarrow()))
+	exact := pl.exactOption(family, learned.trial)
 	varies := slices.ContainsFunc(family, func(p topology.KeyPrefix) bool { return !isExact(p.Prefix) })
-	if exact != nil && varies && !pl.reunion && (len(pl.Objects) == 0 || repeated) {
+	if exact != nil && varies && !pl.reunion && (!hasID || repeated) {
 		exact.Wider = pl.prefixOption(family, family)
 	}
 	// urgent puts the prefix rule before the rule for exact keys, because the next request is likely to use other keys. An Open demand
 	// whose keys belong to one object still gets the narrow rule first: such rules are the Evidence that a RuleObject needs.
-	urgent := repeated && !pl.reunion || pl.unchecked || pl.Open && len(pl.Objects) == 0
+	urgent := repeated && !pl.reunion || pl.unchecked || pl.Open && !hasID
 	if hasDatabase(family) {
 		urgent = repeated && exact == nil
 	}
@@ -189,7 +196,7 @@ func (d Demand) generous() []topology.KeyPrefix {
 func (pl planning) satisfied() bool {
 	p, family := pl.placement, pl.withinReach(pl.Family)
 	switch {
-	case placed(pl.Family, p), family != nil && placed(family, p), pl.mayBeNarrow() && placed(pl.Keys, p), pl.hasObjectRule():
+	case placed(pl.Family, p), family != nil && placed(family, p), pl.mayBeNarrow() && placed(pl.Keys, p), (pl.Names == nil || pl.unchecked) && pl.hasObjectRule():
 		return true
 	case pl.Names == nil:
 		return false
@@ -238,7 +245,14 @@ func (pl planning) newRule(kind topology.RuleKind, db int, family []topology.Key
 			auto.Family = append(auto.Family, p.Prefix)
 		}
 	}
-	return topology.Rule{Name: freeName(fmt.Sprint("auto-", pl.state.Epoch), namesOf(pl.state)), DB: &db, Kind: kind, Auto: auto}
+	isNew := pl.state.Format >= topology.RulePatternFormat
+	for _, tag := range distinctTags(pl.Names) {
+		if isNew && len(auto.Sample) < maxObjectKeys {
+			auto.Sample = append(auto.Sample, topology.ExactKey([]byte(tag)))
+		}
+	}
+	return topology.Rule{Name: freeName(fmt.Sprint("auto-", pl.state.Epoch), namesOf(pl.state)), DB: &db, Kind: kind, Auto: auto,
+		Tags: isNew && kind == topology.RuleExact}
 }
 
 // mayReplace reports whether the demand may widen or move a rule.
@@ -297,6 +311,8 @@ func (pl planning) declines(deleted, rule topology.Rule) bool {
 	switch {
 	case deleted.Kind != rule.Kind && deleted.Kind != topology.RuleExact:
 		return false
+	case deleted.HasPatterns():
+		return *deleted.DB == *rule.DB && slices.ContainsFunc(rule.Prefixes, func(p string) bool { return slices.Contains(deleted.Prefixes, p) })
 	case len(deleted.Prefixes) == 0:
 		return len(rule.Prefixes) == 0 && *deleted.DB == *rule.DB
 	}

@@ -9,12 +9,17 @@ import (
 
 // This file plans the rules that have a slot. A method returns nil if that kind cannot serve the demand.
 
-// exactOption returns a RuleExact for the keys of one database that are not yet where the others are.
-func (pl planning) exactOption(family []topology.KeyPrefix) *Option {
+// exactOption returns a RuleExact for the keys of one database that are not yet where the others are. trial may be nil.
+func (pl planning) exactOption(family []topology.KeyPrefix, trial *hypothesis) *Option {
 	if pl.Names == nil || pl.unchecked || pl.Undeclared && !pl.mayBeNarrow() || pl.state.Format < topology.RuleKindsFormat {
 		return nil
 	}
-	home, pinned, ok := pl.exactHome()
+	if rule := pl.withoutTags(); rule != nil {
+		step := Step{Rule: pl.newRule(topology.RuleExact, *rule.DB, familyOf(*rule)), Pinned: true}
+		step.Rule.Prefixes, step.Rule.Slot = rule.Prefixes, rule.Slot
+		return &Option{step, pl.checkLimits(step.Rule, []topology.Rule{*rule})}
+	}
+	home, pinned, ok := pl.exactHome(trial)
 	if !ok {
 		return nil
 	}
@@ -22,7 +27,7 @@ func (pl planning) exactOption(family []topology.KeyPrefix) *Option {
 	var replaced []topology.Rule
 	for _, key := range pl.Names {
 		slot, by := pl.placement.Locate(key.DB, key.Name)
-		entries := []string{topology.ExactKey(key.Name)}
+		entries := []string{topology.ExactKey(topology.HashTag(key.Name))}
 		switch hasRule := by != nil && by.HasSlot(); {
 		case pl.isBound(key), hasRule && slot == home, step.Rule.DB != nil && *step.Rule.DB != key.DB, slices.Contains(step.Rule.Prefixes, entries[0]):
 			continue
@@ -32,6 +37,7 @@ func (pl planning) exactOption(family []topology.KeyPrefix) *Option {
 		if step.Rule.DB == nil {
 			step.Rule = pl.newRule(topology.RuleExact, key.DB, family)
 		}
+		step.Rule.Auto.Tagged = step.Rule.Auto.Tagged || isTagged(key) || len(replaced) > 0 && by != nil && by.Auto != nil && by.Auto.Tagged
 		step.Rule.Prefixes, step.Homes = append(step.Rule.Prefixes, entries...), append(step.Homes, slot)
 	}
 	if step.Rule.DB == nil {
@@ -43,16 +49,29 @@ func (pl planning) exactOption(family []topology.KeyPrefix) *Option {
 	return &Option{step, pl.checkLimits(step.Rule, replaced)}
 }
 
+// withoutTags returns a RuleExact of an earlier format that has separated one of the demand's keys from its hash tag, or nil.
+func (pl planning) withoutTags() *topology.Rule {
+	for _, key := range pl.Names {
+		_, by := pl.placement.Locate(key.DB, topology.HashTag(key.Name))
+		if isTagged(key) && by != nil && by.ListsKeys() && by.Auto != nil && pl.state.Format >= topology.RulePatternFormat {
+			return by
+		}
+	}
+	return nil
+}
+
 func isTagged(k Key) bool { return len(topology.HashTag(k.Name)) < len(k.Name) }
 
 // isBound reports whether a RuleExact would separate a key from others with its hash tag or object.
-func (pl planning) isBound(k Key) bool { return isTagged(k) || !pl.reunion && pl.inObject(k) }
+func (pl planning) isBound(k Key) bool {
+	return !pl.trying && (isTagged(k) || !pl.reunion && pl.inObject(k))
+}
 
 // exactHome returns the slot that the demand's keys must go to, if pinned is set. ok is false if a RuleExact cannot put them in one slot.
 //
 // A key that isBound or has a RulePin cannot move. Neither can a RuleExact that may have joined such a key, or two requests would move it
 // back and forth. For the same reason, other exact rules always move to the lowest slot.
-func (pl planning) exactHome() (home int, pinned, ok bool) {
+func (pl planning) exactHome(trial *hypothesis) (home int, pinned, ok bool) {
 	var fixed, movable []int
 	bound := slices.ContainsFunc(pl.Names, pl.isBound)
 	for _, key := range pl.Names {
@@ -68,9 +87,10 @@ func (pl planning) exactHome() (home int, pinned, ok bool) {
 		return fixed[0], true, len(slices.Compact(fixed)) == 1
 	case len(movable) > 0:
 		return slices.Min(movable), true, true
-	case len(pl.Objects) > 0 && pl.Objects[len(pl.Objects)-1].Evidence != nameEvidence: // where a rule for objects would put them
-		inner := pl.Objects[len(pl.Objects)-1]
-		return topology.SlotOf([]byte(inner.Prefix + inner.ID)), true, true
+	case len(pl.Objects) == 1 && pl.Objects[0].Evidence != nameEvidence && !slices.ContainsFunc(pl.Names, pl.inObject): // where a rule for objects would put them
+		return topology.SlotOf([]byte(pl.Objects[0].Prefix + pl.Objects[0].ID)), true, true
+	case trial != nil && trial.generated:
+		return topology.SlotOf([]byte(trial.target)), true, true
 	}
 	return NoSlot, false, true
 }

@@ -32,7 +32,7 @@ func (p objectPrefix) isKin(q objectPrefix) bool {
 
 func (pl planning) objectPrefixes(db int) (all []objectPrefix) {
 	for i := range pl.state.Rules {
-		if r := &pl.state.Rules[i]; r.Kind == topology.RuleObject && (r.DB == nil || *r.DB == db) {
+		if r := &pl.state.Rules[i]; r.Separator != "" && (r.DB == nil || *r.DB == db) {
 			for _, prefix := range r.Prefixes {
 				all = append(all, objectPrefix{r, prefix})
 			}
@@ -145,12 +145,18 @@ func (pl planning) batchOption() *Option {
 	if all >= maxAllBatchTrials {
 		return nil
 	}
-	return pl.exactOption(nil) // a batch has no family, because its prefixes are never pinned
+	return pl.exactOption(nil, nil) // a batch has no family, because its prefixes are never pinned
 }
 
 // isOverridden reports whether a rule of a kind that takes precedence over RuleObject places some of the demand's keys.
 func (pl planning) isOverridden(kind topology.RuleKind) bool {
-	isRecorded := pl.Objects[0].ID == "" // its Keys stand for all objects
+	if pl.Names != nil {
+		return slices.ContainsFunc(pl.Names, func(k Key) bool {
+			_, by := pl.placement.Locate(k.DB, k.Name)
+			return by != nil && by.Kind == kind
+		})
+	}
+	isRecorded := len(pl.Objects) > 0 && pl.Objects[0].ID == "" // its Keys stand for all objects
 	return !isRecorded && slices.ContainsFunc(pl.state.Rules, func(r topology.Rule) bool { return r.Kind == kind && overlap(pl.Keys, keysOf(r)) })
 }
 

@@ -67,7 +67,7 @@ func (p *planner) String() string {
 		if text == "" {
 			text = "*"
 		} else if r.Kind == topology.RuleObject {
-			bySlot[-1-len(bySlot)] = []string{text + "ID" + r.Separator + strings.TrimSuffix(" as "+r.Base, " as ")}
+			bySlot[-1-len(bySlot)] = []string{text + strings.Repeat("ID"+r.Separator, len(r.Separator)) + strings.TrimSuffix(" as "+r.Base, " as ")}
 			continue
 		} else if r.Kind == topology.RuleExact {
 			if !slices.ContainsFunc(r.Keys(), func(key string) bool {
@@ -123,9 +123,10 @@ func TestPlan(t *testing.T) {
 		{"parts need a second object", "keys user:7:name user:7:tags", "=user:7:name,user:7:tags"},
 		{"which shows that the ID varies", "keys user:7:name user:7:tags, keys user:8:name user:8:tags", "=user:7:name,user:7:tags | user:ID:"},
 		{"a version is not an object", "keys v:1:a v:1:b, keys v:1:c v:1:d", "=v:1:a,v:1:b + =v:1:c,v:1:d"},
-		{"the inner object of a tenant", "keys t:1:user:7 t:1:user:7:tags", "t:1:user:ID:"},
+		{"an ID with several parts", "keys t:1:user:7 t:1:user:7:tags, keys t:1:user:8 t:1:user:8:tags", "=t:1:user:7,t:1:user:7:tags | t:{id}:tags as t:{id}"},
+		{"the inner object of a tenant's user", "user t:1:, keys t:1:user:7 t:1:user:7:tags", "t:1:user:ID:"},
 		{"named objects", "keys u:ann:a u:ann:b, keys u:bob:a u:bob:b, keys u:eve:a u:eve:b, keys u:joe:a u:joe:b",
-			"=u:ann:a,u:ann:b | =u:bob:a,u:bob:b | =u:eve:a,u:eve:b | u:ID:"},
+			"=u:ann:a,u:ann:b | =u:bob:a,u:bob:b | u:ID:"},
 		{"two objects of one rule", "keys u:1 u:1:a, keys u:1 u:2", "u:1: u:1{} u:2: u:2{} | u:ID:"},
 		{"several prefixes", "keys user:7 tags:7, keys user:8 tags:8", "=user:7,tags:7 | user: tags:ID: as user:"},
 		{"the shortest prefix is the base", "undeclared lock:page:7 page:7", "page: lock:page:ID: as page:"},

@@ -84,9 +84,8 @@ func (r *Recorder) ObserveWithin(u Use, user *acl.User) {
 	}
 	entry := u.entry()
 	if v.state.Format >= topology.RuleKindsFormat && u.Kind != topology.AffinityBatch && (u.Script == "" || v.state.Setting("script-keys") == "check") {
-		if o := compoundOf(u.Keys); o != nil && o.Evidence == innerIDEvidence && u.Kind != topology.AffinityScript && v.state.Format >= topology.RuleBaseFormat &&
-			v.state.Setting("transactions") != "split" {
-			return // its first requests on several groups get a RuleObject, whereas a recorded entry would pin the prefixes
+		if u.Kind != topology.AffinityScript && v.state.Setting("transactions") != "split" && learnsLater(u, v.state.Format) {
+			return
 		}
 		var needed bool
 		if entry, needed = r.repeats.entry(u, entry); !needed {
@@ -99,6 +98,21 @@ func (r *Recorder) ObserveWithin(u Use, user *acl.User) {
 	}
 	entry.Reach = reach.join(reach, entry.Keys)
 	r.add(entry)
+}
+
+// learnsLater reports whether the keys share an ID, but an entry cannot say so. The first such requests on several groups get a RuleObject,
+// whereas an entry would pin their prefixes.
+func learnsLater(u Use, format topology.Format) bool {
+	for r := range sharedFields(distinctTags(u.Keys)) {
+		switch o := r.object(nil); {
+		case !r.generated || r.isVersion():
+		case o == nil || o.Others == "" && stem(o.Prefix) != o.Prefix:
+			return format >= topology.RulePatternFormat
+		default:
+			return o.Others != "" && format >= topology.RuleBaseFormat
+		}
+	}
+	return false
 }
 
 // ObserveRefused records a use whose demand has got no automatic rule.

@@ -39,7 +39,12 @@ func (r *repeats) entry(u Use, wide topology.Affinity) (_ topology.Affinity, nee
 	for _, key := range u.Keys {
 		digest += maphash.Bytes(repeatSeed, key.Name)
 	}
-	return tight, r.isNew(digest) && r.count(fmt.Sprint(wide))
+	// Names that share a text are an object if that text varies, so only those with the same one count together.
+	shared := ""
+	for field := range sharedFields(distinctTags(u.Keys)) {
+		shared += field.id
+	}
+	return tight, r.isNew(digest) && r.count(fmt.Sprint(wide, shared))
 }
 
 func (r *repeats) isNew(digest uint64) bool {

@@ -90,7 +90,7 @@ func (w *ruleWatch) deleteUnused(ctx context.Context, s *topology.State, sizes S
 	maps.DeleteFunc(w.unusedSince, func(name string, _ time.Time) bool { return sizes[name] == nil })
 	for _, r := range s.Rules {
 		size, measured := sizes[r.Name][s.Slots[r.Slot].Group]
-		if _, changing := s.JobFor(r.Name); r.Kind != topology.RuleExact || r.Auto == nil || changing || !measured || size.Keys > 0 && !isRedundant(s, r) {
+		if _, changing := s.JobFor(r.Name); r.Kind != topology.RuleExact || r.Auto == nil || changing || !measured || (size.Keys > 0 || r.Auto.Tagged) && !isRedundant(s, r) {
 			delete(w.unusedSince, r.Name)
 			continue
 		}
