@@ -87,9 +87,24 @@ func variationPoints(name string) (points []int) {
 	return points
 }
 
+// pastRule is what repeatedPrefix needs of an automatic rule that has a slot.
+type pastRule struct {
+	db, requests int
+	literals     []string
+}
+
+func pastRules(rules []topology.Rule) (past []pastRule) {
+	for _, r := range rules {
+		if r.Auto != nil && r.HasSlot() {
+			past = append(past, pastRule{*r.DB, r.Auto.Requests, r.Literals()})
+		}
+	}
+	return past
+}
+
 // repeatedPrefix shortens p to the part before an ID or name, if enough requests that differ from p in that segment already have
 // automatic rules. For example, cart:3 becomes cart: after rules for cart:1 and cart:2. It returns the longest such prefix, or else p.
-func repeatedPrefix(rules []topology.Rule, p topology.KeyPrefix) topology.KeyPrefix {
+func repeatedPrefix(rules []pastRule, p topology.KeyPrefix) topology.KeyPrefix {
 	name := strings.TrimSuffix(p.Prefix, topology.Exact)
 	for _, at := range variationPoints(name) {
 		own, ownRest, ownIsID := variation(name, at)
@@ -100,18 +115,18 @@ func repeatedPrefix(rules []topology.Rule, p topology.KeyPrefix) topology.KeyPre
 			}
 		}
 		for _, r := range rules {
-			if r.Auto == nil || !r.HasSlot() || *r.DB != p.DB {
+			if r.db != p.DB {
 				continue
 			}
 			alike := 0
-			for _, literal := range r.Literals() {
+			for _, literal := range r.literals {
 				if other := strings.TrimSuffix(literal, topology.Exact); strings.HasPrefix(other, name[:at]) {
 					if segment, rest, id := variation(other, at); segment != own && id == ownIsID && (id || rest == ownRest) {
 						alike++
 					}
 				}
 			}
-			needed -= min(alike, r.Auto.Requests)
+			needed -= min(alike, r.requests)
 		}
 		if needed <= 0 {
 			return topology.KeyPrefix{DB: p.DB, Prefix: name[:at]}

@@ -221,12 +221,13 @@ func (pl planning) mayBeNarrow() bool {
 
 // family returns the prefixes that would cover the demand and similar ones, and reports whether the traffic has repeated them.
 func (pl planning) family() (prefixes []topology.KeyPrefix, isRepeated bool) {
+	past := pastRules(pl.state.Rules)
 	for _, p := range pl.Family {
-		prefixes = append(prefixes, repeatedPrefix(pl.state.Rules, p))
+		prefixes = append(prefixes, repeatedPrefix(past, p))
 	}
 	var repeated []topology.KeyPrefix
 	for _, key := range pl.Keys {
-		repeated = append(repeated, repeatedPrefix(pl.state.Rules, key))
+		repeated = append(repeated, repeatedPrefix(past, key))
 	}
 	if isRepeated = !slices.Equal(repeated, pl.Keys); isRepeated && !pl.Open {
 		prefixes = repeated

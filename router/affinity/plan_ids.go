@@ -179,7 +179,13 @@ func (pl planning) test(r reading, samples [][]string) (_ *Option, trial *hypoth
 	if r.generated {
 		needed = generatedEvidence
 	}
-	if narrow := len(others); len(samples) >= narrow+wordEvidence && !pl.Undeclared {
+	unlike := 0
+	for _, sample := range samples {
+		if slices.ContainsFunc(sample, func(name string) bool { return !strings.Contains(name, r.id) }) {
+			unlike++
+		}
+	}
+	if narrow := len(others); unlike >= narrow+wordEvidence && !pl.Undeclared {
 		for _, w := range r.widenings() {
 			wider := pl.hypothesize(r, w)
 			if more := pl.support(wider, samples); len(more) >= narrow+wordEvidence && pl.patternsFor(wider) != nil {
