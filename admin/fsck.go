@@ -184,7 +184,7 @@ func findingsOf(g topology.Group, f keyspace.Findings, unserved slotSet) List[Fi
 			"if scripts wrote them, see CODIS.COLOCATE SUGGEST instead", g.Master, f.Foreign.Keys, f.Foreign.Example))
 	}
 	if f.Quarantined.Keys > 0 {
-		orphans = append(orphans, fmt.Sprintf("%s has about %d keys that a rule job quarantined, such as %s: clients cannot reach them; "+
+		orphans = append(orphans, fmt.Sprintf("%s has about %d keys that a rule job quarantined (or an interrupted RENAME), such as %s: clients cannot reach them; "+
 			"CODIS.FSCK REPAIR ORPHANS deletes them, CODIS.FSCK REPAIR RESCUE restores them even if clients have deleted them since",
 			g.Master, f.Quarantined.Keys, f.Quarantined.Example))
 	}

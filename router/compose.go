@@ -19,14 +19,17 @@ const composeStep = "compose"
 // composition is a command that package compose runs on a goroutine. It implements compose.Servers. Its slots are in flight throughout, so
 // their servers stay the same.
 type composition struct {
+	l *loop
+	// s is nil if the node settles an interrupted rename.
 	s   *session
+	db  int
 	q   *request
 	cmd *command.Command
 	ctx context.Context
-	// slots and servers are parallel to the keys. source, if not nil, is a dedicated connection for the first key.
+	// slots, servers and groups are parallel to the keys.
 	slots   []uint16
 	servers []*server
-	source  *backend
+	groups  []int
 	// lapses is the loop's count of lease lapses at dispatch. reserved is the command's part of the memory budget.
 	lapses   uint64
 	reserved int64
@@ -35,11 +38,12 @@ type composition struct {
 // composes reports whether a request can run without a rule even if its keys are in several slots.
 func (s *session) composes(r *affinity.Request) bool {
 	t := s.l.table
-	switch name := r.Cmd.Name; {
+	switch {
 	case s.hasDone(composeStep):
 		return false
-	case name == "rename", name == "renamenx", name == "copy" && (len(r.Args) == 3 || len(r.Args) == 4 && r.Cmd.Option(r.Args, "replace") > 0):
-		return t.Placement.HasSplits() && t.Placement.Splits(r.DB, r.Args[1]) && t.Placement.Splits(r.DB, r.Args[2])
+	case r.IsTransfer():
+		return t.Placement.HasSplits() && t.Placement.Splits(r.DB, r.Args[1]) && t.Placement.Splits(r.DB, r.Args[2]) ||
+			t.Limits.SplitTransfers && affinity.BetweenIDs(r.Args[1], r.Args[2])
 	}
 	return t.Limits.SplitBatches && r.Spreads()
 }
@@ -66,20 +70,6 @@ func (s *session) compose(cmd *command.Command, args [][]byte, frame []byte) (ta
 	}
 	if !s.enterExclusive() {
 		return false
-	}
-	if cmd.Name == "rename" || cmd.Name == "renamenx" {
-		if b, err := c.servers[1].ready(s.poolKey()); err == nil && !s.hasDone(cmd.Name) { // a stalled destination must not tie up the source's connections
-			resume := s.awaitStep(cmd.Name)
-			b.request([]byte(pingFrame), func([]byte) { resume() }).setup = true
-			return false
-		}
-		var err error
-		if c.source, err = c.servers[0].acquireDedicated(s); err == errNoDedicated {
-			return s.awaitDedicated(cmd)
-		} else if err != nil {
-			s.failAt(cmd, c.servers[0], err)
-			return true
-		}
 	}
 	c.q = s.suspend(cmd, requestBackground)
 	c.enter(args, nil)
@@ -141,16 +131,20 @@ func (t *txState) awaitComposed(s *session, exec *command.Command) (ready, taken
 // newComposition finds the servers of a request, for which cmd is waiting. If the result is nil, the caller must stop and return taken.
 func (s *session) newComposition(cmd *command.Command, r *affinity.Request) (_ *composition, taken bool) {
 	l := s.l
-	c := &composition{s: s, cmd: r.Cmd, lapses: l.lapses}
+	c := &composition{l: l, s: s, db: s.db, cmd: r.Cmd, lapses: l.lapses}
 	l.splitter.stamp++
 	for _, at := range r.Keys {
 		slot := l.table.Placement.Slot(s.db, r.Args[at])
 		if srv, taken := s.masterOf(cmd, slot); srv == nil {
 			return nil, taken
 		}
-		c.slots, c.servers = append(c.slots, uint16(slot)), append(c.servers, l.servers[l.splitter.pickOnce(s, l.table.Slots[slot], cmd)])
+		c.add(slot, l.servers[l.splitter.pickOnce(s, l.table.Slots[slot], cmd)])
 	}
 	return c, false
+}
+
+func (c *composition) add(slot int, srv *server) {
+	c.slots, c.servers, c.groups = append(c.slots, uint16(slot)), append(c.servers, srv), append(c.groups, srv.Group)
 }
 
 func newCall(cmd *command.Command, args [][]byte, keys []int) *compose.Call {
@@ -163,7 +157,7 @@ func newCall(cmd *command.Command, args [][]byte, keys []int) *compose.Call {
 
 // enter counts the request in its slots, and tracks its keys.
 func (c *composition) enter(args [][]byte, from *server) {
-	s, l := c.s, c.s.l
+	s, l := c.s, c.l
 	l.enterAll(c.q, c.slots)
 	if s.tracking != nil {
 		l.tracker.track(s, c.q, from, s.tracking.keysOf(c.cmd, args, l.keys))
@@ -172,17 +166,19 @@ func (c *composition) enter(args [][]byte, from *server) {
 
 // run starts the command. done gets its reply, or nil if it needs a rule.
 func (c *composition) run(call *compose.Call, done func(reply []byte)) {
-	l := c.s.l
-	call.Servers, call.Protocol, call.Version = c, c.s.protocol, l.table.Version
+	l := c.l
+	call.Servers, call.Groups, call.Protocol, call.Version = c, c.groups, c.s.protocol, l.table.Version
 	l.r.spawn(func(ctx context.Context) {
 		c.ctx = ctx
 		reply, err := call.Run()
 		if refusal, ok := errors.AsType[compose.Refusal](err); ok {
 			reply = []byte(refusal)
 		}
+		if call.Unsettled {
+			l.r.unsettledRename.Store(true)
+		}
 		l.post(func() {
 			l.r.budget.used.Add(-c.reserved)
-			(&watch{b: c.source}).release()
 			done(reply)
 		})
 	})
@@ -190,7 +186,7 @@ func (c *composition) run(call *compose.Call, done func(reply []byte)) {
 
 // Reserve implements compose.Servers.
 func (c *composition) Reserve(n int64) bool {
-	r := c.s.l.r
+	r := c.l.r
 	ok := r.budget.reserve(n, r.MemoryBudget()/4*3)
 	if ok {
 		c.reserved += n
@@ -236,7 +232,7 @@ func (c *composition) roundTrip(n int, send func(i int, done func(reply []byte))
 		return nil
 	}
 	replies, missing, arrived := make([][]byte, n), n, make(chan struct{})
-	c.s.l.post(func() {
+	c.l.post(func() {
 		for i := range n {
 			send(i, func(reply []byte) {
 				if replies[i] = []byte(compose.ErrNoMemory); len(reply) < smallRequest || c.Reserve(int64(len(reply))) {
@@ -258,19 +254,20 @@ func (c *composition) roundTrip(n int, send func(i int, done func(reply []byte))
 
 // newPart returns the connection and request for a step of the given size, or passes an error to done.
 func (c *composition) newPart(step compose.Step, size int, done func(reply []byte)) (b *backend, q *request) {
-	s, l, srv, cmd := c.s, c.s.l, c.servers[step.Key], command.Lookup([]byte(step.Args[0]))
+	s, l, srv, cmd := c.s, c.l, c.servers[step.Key], command.Lookup([]byte(step.Args[0]))
 	if cmd == nil {
 		cmd = c.cmd
 	}
 	var err error
-	switch s.path.large = size >= largeRequest; {
+	switch {
 	case c.q.needsLease && (!l.leased() || l.lapses != c.lapses): // the slots may have migrated
 		err = errBackendNoLease
-	case step.Key == 0 && c.source != nil:
-		b, err = c.source, s.useDedicated(c.source, isWrite(cmd))
 	case srv.retired:
 		err = errBackendAbandoned
+	case s == nil:
+		b, err = srv.ownConnection(c.db)
 	default:
+		s.path.large = size >= largeRequest
 		b, err = s.connection(srv, cmd)
 	}
 	if err != nil {
@@ -286,6 +283,6 @@ func (c *composition) newPart(step compose.Step, size int, done func(reply []byt
 
 func (c *composition) finishPart(q *request, reply []byte, done func(reply []byte)) {
 	c.q.lost = c.q.lost || q.lost
-	c.s.l.freeRequest(q)
+	c.l.freeRequest(q)
 	done(reply)
 }

@@ -195,7 +195,8 @@ func TestSplitRuleCoversRenameAndCopy(t *testing.T) {
 	c.run("RENAME $1 $2; COPY $1 $2; HSET $1 f v; EXPIRE $1 999; SET $2 old; RENAMENX $1 $2; COPY $1 $2; GET $2; COPY $1 $2 REPLACE; PERSIST $2")
 	c.run("RENAMENX $1 $3; PERSIST $3; RENAME $3 $2; TTL $2; HGETALL $2; EXISTS $1 $3")
 	c.run("COPY $2 $1 bogus; XREAD STREAMS $1 $2 0 0 0; XREAD bogus STREAMS $1 $2 0 0")
-	c.routed.wantPrefix("-CROSSSLOT", c.args("RENAME $2 other")...)
+	c.run("SET s:new v; RENAME s:new s:live; COPY s:live s:old; MGET s:new s:live s:old")
+	c.routed.wantPrefix("-CROSSSLOT", "RENAME", "s:live", "other")
 
 	// Each increment is either renamed or still in the source.
 	var writer sync.WaitGroup

@@ -192,6 +192,8 @@ type Router struct {
 	writes        stats.AckedWrites
 	draining      atomic.Bool
 	failures      password.Failures
+	// unsettledRename is set when a rename of this node has been interrupted. sweepRenames clears it.
+	unsettledRename atomic.Bool
 	// hadLease is set once this process has acquired a lease.
 	hadLease atomic.Bool
 	// newLease is signaled each time that it acquires one.
@@ -340,6 +342,7 @@ func (r *Router) Start(ctx context.Context) error {
 	r.spawn(r.tick)
 	r.spawn(r.releaseMemory)
 	r.spawn(r.shareScripts)
+	r.spawn(r.sweepRenames)
 	if r.cfg.Propose != nil {
 		r.spawn(func(ctx context.Context) { r.affinities.Save(ctx, r.cfg.Propose) })
 		r.spawn(r.recordFlushes)

@@ -31,6 +31,9 @@ const (
 	// keys that have arrived. See package keyspace.
 	TicketKey     = Prefix + "ticket"
 	BroughtPrefix = Prefix + "brought:"
+	// RenamesKey is a hash that lists a database's renames across groups while they are in progress. Their values are parked under
+	// this name plus ":" and an ID. See package compose of the router.
+	RenamesKey = Prefix + "renames"
 
 	quarantinePrefix = Prefix + "quarantine:"
 )
@@ -70,6 +73,8 @@ const (
 	KindHeartbeat
 	// KindClaims is the kind of keys named by ClaimsKey. Their Epoch is the job's ID.
 	KindClaims
+	// KindRename is the kind of RenamesKey and of parked values. Only the router may delete them.
+	KindRename
 )
 
 // Expires reports whether keys of this kind have a TTL.
@@ -83,7 +88,8 @@ func (k Kind) Expires() bool {
 
 func (k Kind) String() string {
 	names := [...]string{KindFence: "fence", KindMoved: "moved", KindWait: "wait", KindProbe: "probe", KindGroup: "group", KindCopy: "copy",
-		KindCopies: "copies", KindWanted: "wanted", KindTicket: "ticket", KindBrought: "brought", KindHeartbeat: "heartbeat", KindClaims: "claims"}
+		KindCopies: "copies", KindWanted: "wanted", KindTicket: "ticket", KindBrought: "brought", KindHeartbeat: "heartbeat", KindClaims: "claims",
+		KindRename: "rename"}
 	if k > 0 && int(k) < len(names) {
 		return names[k]
 	}
@@ -95,7 +101,7 @@ type Reserved struct {
 	Kind Kind
 	// Slot is set for KindMoved and KindCopy, and is -1 otherwise.
 	Slot int
-	// Epoch is 0 for KindProbe, KindGroup, KindHeartbeat, KindTicket and KindBrought.
+	// Epoch is 0 for KindProbe, KindGroup, KindHeartbeat, KindTicket, KindBrought and KindRename.
 	Epoch uint64
 }
 
@@ -117,6 +123,8 @@ func ParseKey(key []byte) (r Reserved, ok bool) {
 		return Reserved{Kind: KindGroup, Slot: -1}, rest == "" && string(key) == GroupKey
 	case "heartbeat":
 		return Reserved{Kind: KindHeartbeat, Slot: -1}, string(key) == HeartbeatKey
+	case "renames":
+		return Reserved{Kind: KindRename, Slot: -1}, true
 	case "probe":
 		return Reserved{Kind: KindProbe, Slot: -1}, rest == ""
 	case "ticket":

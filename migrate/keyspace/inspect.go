@@ -49,7 +49,7 @@ type Findings struct {
 	Foreign, Unserved Count
 	// Hidden counts the keys in databases that clients cannot use.
 	Hidden Count
-	// Quarantined counts the orphans that rule jobs have renamed. The example is an original name.
+	// Quarantined counts the orphans that rule jobs have renamed, and the values of renames that had no name to go to. The example is an original name.
 	Quarantined Count
 	// Unknown counts the reserved keys whose names this version does not recognize.
 	Unknown Count
@@ -161,7 +161,7 @@ func (f *Findings) addReserved(r Reserved, q Question) {
 		f.Ticket = true
 	case strings.HasPrefix(r.Name, fence.BroughtPrefix):
 		f.Brought = append(f.Brought, r)
-	case r.Epoch == expiringEpoch, r.Name == fence.HeartbeatKey:
+	case r.Epoch == expiringEpoch, r.Name == fence.HeartbeatKey, strings.HasPrefix(r.Name, fence.RenamesKey):
 	case q.Beyond(r.Epoch):
 		f.Others = append(f.Others, r)
 	case r.Name != fence.GroupKey && q.Over(r.Epoch): // the group key is permanent

@@ -1,5 +1,5 @@
 // Package compose runs a multi-key command as several commands on single keys, so that its keys can be in different groups
-// (COMMANDS X1 to X4). It creates no temporary keys.
+// (COMMANDS X1 to X7). Only a rename creates temporary keys.
 package compose
 
 import (
@@ -52,11 +52,15 @@ type Call struct {
 	Name string
 	Args []string
 	Keys []int
+	// Groups holds the group of each server that a Step can name, starting with those of the keys.
+	Groups []int
 	// Protocol is the client's, and Version that of the oldest server.
 	Protocol resp.Protocol
 	Version  string
 	// ValidateOnly makes Run return the server's error for the arguments, or else ErrNeedsRule.
 	ValidateOnly bool
+	// Unsettled is set by Run and Settle if a rename may have left reserved keys behind.
+	Unsettled bool
 }
 
 // Run returns the reply, a Refusal or ErrNeedsRule.
@@ -72,8 +76,10 @@ func (c *Call) Run() ([]byte, error) {
 		return (&merge.Parts{Kind: command.JoinOK, Replies: c.Do(c.PerKey()...)}).AppendTo(nil, false), nil
 	case "pfcount":
 		return c.countDistinct()
-	case "rename", "renamenx", "copy":
-		return c.transfer()
+	case "rename", "renamenx":
+		return c.rename()
+	case "copy":
+		return c.copyKey()
 	case "zrangestore":
 		return c.storeRange()
 	}

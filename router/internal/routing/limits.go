@@ -9,11 +9,16 @@ import (
 	"codis/router/memory"
 )
 
+// renameFormat is the first storage format in which every node can settle the renames of another.
+const renameFormat topology.Format = 11
+
 // Limits are the settings that the data plane reads, parsed once per table.
 type Limits struct {
 	Flush, DumpRestore bool
 	// SplitTransactions is set for transactions split, and SplitBatches also for transactions batch.
 	SplitTransactions, SplitBatches bool
+	// SplitTransfers is set if RENAME and COPY between IDs need no rule.
+	SplitTransfers bool
 	// ConfineScripts is set for script-keys deny, CheckScripts for check, and SampleScripts for both warn and check.
 	SampleScripts, ConfineScripts, CheckScripts bool
 	// AutoRules is set for colocate auto.
@@ -63,6 +68,7 @@ func newLimits(state *topology.State) Limits {
 		DumpRestore:       s.Bool("dump-restore"),
 		SplitTransactions: transactions == "split",
 		SplitBatches:      transactions != "one-slot",
+		SplitTransfers:    transactions != "one-slot" && state.Format >= renameFormat,
 		SampleScripts:     scriptKeys == "warn" || scriptKeys == "check",
 		ConfineScripts:    scriptKeys == "deny",
 		CheckScripts:      scriptKeys == "check",
