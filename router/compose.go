@@ -43,7 +43,7 @@ func (s *session) composes(r *affinity.Request) bool {
 		return false
 	case r.IsTransfer():
 		return t.Placement.HasSplits() && t.Placement.Splits(r.DB, r.Args[1]) && t.Placement.Splits(r.DB, r.Args[2]) ||
-			t.Limits.SplitTransfers && affinity.BetweenIDs(r.Args[1], r.Args[2])
+			t.Limits.SplitTransfers && r.TransfersBetweenIDs()
 	}
 	return t.Limits.SplitBatches && r.Spreads()
 }

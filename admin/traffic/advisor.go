@@ -42,7 +42,7 @@ func (a *advisor) observe(c call) {
 		a.script = affinity.NewScriptRun(nil, r)
 	}
 	slot := r.Slot(nil)
-	if slot == affinity.SeveralSlots && r.Cmd.Policy != command.PolicySplit && !r.Spreads() && !slices.Contains(polledCommands, r.Cmd.Name) {
+	if slot == affinity.SeveralSlots && r.Cmd.Policy != command.PolicySplit && !r.Spreads() && !r.TransfersBetweenIDs() && !slices.Contains(polledCommands, r.Cmd.Name) {
 		a.record = a.record.With(affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(nil)})
 	}
 	if c.client != "" {

@@ -10,7 +10,7 @@ func TestSuggestions(t *testing.T) {
 	t.Parallel()
 	// Each request is a database, a client and a command.
 	for _, c := range []struct{ name, traffic, want string }{
-		{"sharded commands", "0 a MGET x y|0 a BLPOP x y 0|0 a RENAME {t}x {t}y", ""},
+		{"sharded commands", "0 a MGET x y|0 a BLPOP x y 0|0 a RENAME {t}x {t}y|0 a RENAME s:1 s:2", ""},
 		{"command", "2 a SMOVE todo:17 done:17 x", "CODIS.COLOCATE ADD done DB 2 PREFIX done: PREFIX todo:"},
 		{"interleaved clients", "0 a WATCH arq:job:1|0 b GET x|0 a MULTI|0 a ZADD arq:queue 1 1|0 a EXEC", "CODIS.COLOCATE ADD arq PREFIX arq:"},
 		{"cache", "0 a MULTI|0 a MSET :1:a 1 :1:b 2|0 a EXPIRE :1:a 9|0 a EXPIRE :1:b 9|0 a EXEC", ""},

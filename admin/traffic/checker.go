@@ -64,7 +64,7 @@ func (j *checker) check(c *call) (name, why string) {
 	if r != nil && row.RunsScript() {
 		j.script.name, j.script.run, j.script.failed = name, affinity.NewScriptRun(nil, r), why != ""
 	}
-	if r != nil && (row.Policy == command.PolicySplit || r.Spreads()) {
+	if r != nil && (row.Policy == command.PolicySplit || r.Spreads() || r.TransfersBetweenIDs()) {
 		slot, why = r.Slot(nil), "" // it is split only in a batch
 	}
 	if open := j.clients[c.client]; why == "" {

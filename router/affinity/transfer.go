@@ -20,9 +20,14 @@ func (r *Request) IsTransfer() bool {
 	return false
 }
 
-// BetweenIDs reports whether a transfer's names vary and are not one object, so that no rule short of a pin could serve all such requests.
+// TransfersBetweenIDs reports whether the request is a transfer that needs no rule wherever batches are split.
+func (r *Request) TransfersBetweenIDs() bool {
+	return r.IsTransfer() && betweenIDs(r.Args[1], r.Args[2])
+}
+
+// betweenIDs reports whether a transfer's names vary and are not one object, so that no rule short of a pin could serve all such requests.
 // Two names are one object if the IDs of one occur in the other in the same order.
-func BetweenIDs(source, destination []byte) bool {
+func betweenIDs(source, destination []byte) bool {
 	fewer, more := generatedParts(source), generatedParts(destination)
 	if len(fewer) > len(more) {
 		fewer, more = more, fewer

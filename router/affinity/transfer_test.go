@@ -28,8 +28,8 @@ func TestBetweenIDs(t *testing.T) {
 		{"one binary ID", "a:\xff\x07", "b:\xff\x07", false},
 	} {
 		for _, names := range [][2]string{{c.source, c.destination}, {c.destination, c.source}} {
-			if got := BetweenIDs([]byte(names[0]), []byte(names[1])); got != c.want {
-				t.Errorf("%s: BetweenIDs(%q) = %v, want %v", c.name, names, got, c.want)
+			if got := betweenIDs([]byte(names[0]), []byte(names[1])); got != c.want {
+				t.Errorf("%s: betweenIDs(%q) = %v, want %v", c.name, names, got, c.want)
 			}
 		}
 	}

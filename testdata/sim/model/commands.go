@@ -59,6 +59,7 @@ func init() {
 
 		"sadd": {2, write, changeSet("SADD", withMember)}, "srem": {2, write, changeSet("SREM", withoutMember)},
 		"sismember": {2, 0, (*Server).isMember}, "sscan": {2, 0, (*Server).scanSet},
+		"hkeys": {1, 0, constant(none)}, // the model has no hashes
 
 		"hpexpiretime": {}, "waitaof": {},
 	}

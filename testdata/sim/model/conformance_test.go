@@ -27,7 +27,7 @@ var scripts = map[string]string{
 	"keys": `a SET k v; a SET k w XX; a SET absent w XX; a GET k; a GET absent; a MSET x left y right; a EXISTS x y absent; a MGET x absent; a GETRANGE x 0 1
 		a GETRANGE x 0 -1; a GETRANGE absent 0 5; a TYPE x; a TYPE absent; a PTTL x; a PTTL absent; a PERSIST x; a DUMP x; a DUMP absent
 		a RESTORE x 0 junk; a RESTORE z 0 junk; a RENAME x z; a RENAME x z; a UNLINK z absent; a DEL y; a SCAN 0 COUNT 100; a SELECT 3; a GET k; a DBSIZE; a SELECT 16; a GET
-		a MEMORY USAGE absent; a FUNCTION LIST; a FUNCTION DUMP; a MODULE LIST; a PUBSUB NUMSUB c; a HPEXPIRETIME k; a PING; show a`,
+		a MEMORY USAGE absent; a HKEYS absent; a FUNCTION LIST; a FUNCTION DUMP; a MODULE LIST; a PUBSUB NUMSUB c; a HPEXPIRETIME k; a PING; show a`,
 	"sets": `a SADD s a b a; a SADD s b; a SISMEMBER s a; a SISMEMBER s c; a SREM s a c; a SSCAN s 0 COUNT 10; a SREM s b; a EXISTS s; a SSCAN s 0; show a`,
 	"transactions": `a EXEC; a DISCARD; a WATCH k; a2 SET k v; a MULTI; a SET k w; a EXEC; a WATCH k; a MULTI; a SET k w; a GET k; a EXEC
 		a MULTI; a PSYNC ? -1; a SET k x; a EXEC; a GET k; a WATCH k; a UNWATCH; a2 DEL k; a MULTI; a WAIT 1 0; a EXEC

@@ -29,7 +29,7 @@ func TestPageManagesRules(t *testing.T) {
 	p.wait("the rule to be active", find("Delete… rule jobs"))
 	p.check("rules")
 	p.screenshot(screenshotDir(t), "rules", true)
-	nodetest.Do(t, c.Addr(0), "RENAME", "key:1", "key:2")
+	nodetest.Do(t, c.Addr(0), "MSETNX", "key:1", "v", "key:2", "v")
 	p.click("Delete… rule jobs")
 	p.click("Show the plan")
 	p.see("are used together")

@@ -55,7 +55,7 @@ func TestKeyNamesReachOnlyTheirReaders(t *testing.T) {
 	}
 	c.Protect()
 
-	commands := [][]string{{"SLOWLOG", "GET", "100"}, {"INFO"}, {"RENAME", "shop:1", "shop:2"}, {"BLMOVE", "shop:3", "shop:4", "LEFT", "LEFT", "1"},
+	commands := [][]string{{"SLOWLOG", "GET", "100"}, {"INFO"}, {"SMOVE", "shop:1", "shop:2", "m"}, {"BLMOVE", "shop:3", "shop:4", "LEFT", "LEFT", "1"},
 		{"CODIS.FSCK", "REPAIR", "ORPHANS"}, {"CODIS.MIGRATE", "0", "9", "2"}, {"CODIS.MIGRATE", "0", "9", "2", "DRYRUN"}}
 	var routes []string
 	for _, op := range admin.Operations() {
@@ -94,7 +94,7 @@ func TestKeyNamesReachOnlyTheirReaders(t *testing.T) {
 			compare(path, restricted, full)
 		}
 		compare("events", firstOverview(c, node, shop), firstOverview(c, node, all))
-		for _, name := range append([]string{"SLOWLOG GET 100", "INFO", "RENAME shop:1 shop:2", "BLMOVE shop:3 shop:4 LEFT LEFT 1", "CODIS.FSCK REPAIR ORPHANS", "CODIS.MIGRATE 0 9 2 DRYRUN", "CODIS.COLOCATE SUGGEST"},
+		for _, name := range append([]string{"SLOWLOG GET 100", "INFO", "SMOVE shop:1 shop:2 m", "BLMOVE shop:3 shop:4 LEFT LEFT 1", "CODIS.FSCK REPAIR ORPHANS", "CODIS.MIGRATE 0 9 2 DRYRUN", "CODIS.COLOCATE SUGGEST"},
 			strings.Fields("CODIS.INFO CODIS.REQUESTS CODIS.BIGKEYS CODIS.FSCK /overview /requests /keys/big /keys/prefixes /fsck /colocation/suggestions events")...) {
 			if !slices.Contains(revealing, name) {
 				t.Errorf("%s on node %d shows no key even to a user who may read it", name, node+1)

@@ -76,7 +76,7 @@ func supportOf(c *command.Command) (level, note string) {
 	case regexp.MustCompile(`^[sz](inter|union|diff|rangestore)|^(pfcount|xread|msetex)$`).MatchString(c.Name):
 		return "supported", "[Runs across groups](clients.md#commands-across-groups), with limits"
 	case c.Name == "rename", c.Name == "renamenx", c.Name == "copy":
-		return "same slot only", "Unless both keys match a [split rule](clients.md#commands-across-groups)"
+		return "same slot only", "Unless the names have [different IDs](clients.md#rename-across-groups), or both match a split rule"
 	case c.HasKeys() && c.Key == 0:
 		return "same slot only", ""
 	}

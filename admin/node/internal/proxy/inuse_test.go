@@ -189,6 +189,7 @@ func TestRulesInAFullCache(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartInUse(t, inuse.Options{Evict: "volatile-lru", MaxMemory: 16 << 20})
 	u := inUse{auto{t: t, addr: c.Addr}, c.Cluster}
-	u.step("RENAME", "exact pin", func(u inUse) { u.wantAll(20, "SET tmp:# 1; RENAME tmp:# done:1#") })
+	u.step("RENAME", "", func(u inUse) { u.wantAll(20, "SET new:# 1; RENAME new:# old:1#") })
+	u.step("SMOVE", "exact pin", func(u inUse) { u.wantAll(20, "SADD tmp:# 1; SMOVE tmp:# done:1# 1") })
 	u.step("an object", "object", func(u inUse) { u.wantAll(20, "MULTI; HSET order:# f v; SADD order:#:tags a; EXEC") })
 }
