@@ -44,7 +44,7 @@ func (o *Ops) WatchProblems(ctx context.Context) {
 // warnings returns the problems that this node sees.
 func (o *Ops) warnings(state *topology.State, status raftstore.Status, health map[string]probe.Health, now time.Time) []Warning {
 	return Warnings(Observation{
-		State: state, Status: status, Servers: health, Prospects: o.failoverReadiness(state, health), PeerSecret: o.cfg.PeerSecret,
+		State: o.colocation.WithLatestObstacles(state), Status: status, Servers: health, Prospects: o.failoverReadiness(state, health), PeerSecret: o.cfg.PeerSecret,
 		Held: o.holds.Observe(state, now), Alarms: o.cfg.Promoter.Alarms(), Errors: o.errors(status.ID), TLSErrors: errorsByNode(o.cfg.TLSErrors),
 		ReloadErrors: errorsByNode(o.cfg.ReloadErrors), Fleet: o.fleetWarnings(), Kept: o.keptCounts(), Nodes: o.nodeReports(),
 		Certificates: o.certificates(status.ID), Secrets: o.secretObservation(), Skew: o.colocation.Skew(), Contents: o.surveys.contents(), Now: now,

@@ -43,7 +43,8 @@ func (o *Ops) record(ctx context.Context) (*topology.State, affinity.Record) {
 }
 
 func (o *Ops) suggestions(ctx context.Context) []affinity.Suggestion {
-	return affinity.Suggest(o.record(ctx))
+	state, record := o.record(ctx)
+	return affinity.Suggest(o.colocation.WithLatestObstacles(state), record)
 }
 
 func (o *Ops) suggest(ctx context.Context, _ Caller, _ none) (list List[Suggestion], _ error) {

@@ -98,7 +98,8 @@ var definitions = []Setting{
 		Help: "maximum number of automatic co-location rules for prefixes, and of those for exact keys of one kind"},
 	{Name: "colocate-max-share", Since: 8, Kind: KindInt, Default: "25", Min: 1, Max: 100,
 		Help: "maximum size of a new or widened automatic co-location rule, in percent of its server's maxmemory or else its host's RAM; " +
-			"unless it is 100, also the percentage by which the rule may make its group larger than the average"},
+			"unless it is 100, also the percentage by which the rule may make its group larger than the average. " +
+			"At the default value, a rule may exceed both if its group stays below half of its memory"},
 	{Name: "down-after", Kind: KindDuration, Default: "3s", Min: int64(500 * time.Millisecond), Max: int64(time.Hour),
 		Help: "time after which a node considers an unreachable server down"},
 	{Name: "drain-delay", Kind: KindDuration, Default: "0", Min: 0, Max: int64(time.Minute),

@@ -42,6 +42,7 @@ var errNotNow = errors.New("the cluster cannot add a rule now")
 var errCheckFailed = errors.New("a check failed")
 
 type autoRefusal struct {
+	rule   topology.Rule
 	reason error
 	until  time.Time
 }
@@ -327,7 +328,7 @@ func (c *Controller) refuse(s *topology.State, r topology.Rule, reason error, du
 	defer c.mu.Unlock()
 	now := time.Now()
 	maps.DeleteFunc(c.refusals, func(_ string, r autoRefusal) bool { return now.After(r.until) })
-	c.refusals[refusalKey(s, r)] = autoRefusal{reason, now.Add(duration)}
+	c.refusals[refusalKey(s, r)] = autoRefusal{r, reason, now.Add(duration)}
 }
 
 // refusalOf returns the remembered reason why a rule cannot be added, or nil.

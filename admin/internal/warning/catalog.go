@@ -144,7 +144,7 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 	{Code: "job-paused", Meaning: "A job is paused", Remedy: "Resume or cancel it", Commands: true},
 	{Code: "job-reason", Meaning: "A job is waiting", Remedy: "Fix the reported cause; the job then continues"},
 	{Code: "cross-slot", Meaning: "Commands or transactions use keys of several slots together", Remedy: addRule, Commands: true},
-	{Code: "colocation-skew", Meaning: "Automatic co-location rules put most of the data or traffic in one group", Commands: true,
+	{Code: "colocation-skew", Meaning: "Automatic co-location rules put most of the data or traffic in one group, or make it much larger than the average", Commands: true,
 		Remedy: "See [When a rule is too wide](colocation.md#when-a-rule-is-too-wide)"},
 	{Code: "colocation-full", Meaning: "Co-location rules fill a group to over 90% of `maxmemory`, while another group has room", Commands: true,
 		Remedy: "Run `codis rebalance --by memory`, or see [When a rule is too wide](colocation.md#when-a-rule-is-too-wide)"},

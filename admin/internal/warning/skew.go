@@ -33,6 +33,7 @@ const (
 	minSkewKeys      = 10_000
 	minSkewBytes     = 16 << 20
 	minSkewPerSecond = 1000
+	minExcessBytes   = 4 << 20
 )
 
 // A master is short of memory above nearlyFull, and has room below hasRoom.
@@ -102,7 +103,7 @@ func (c *collector) outgrown(group int, rules []topology.Rule) bool {
 	return true
 }
 
-// dominant warns if automatic rules put most of the cluster's data or traffic in a group.
+// dominant warns if automatic rules put most of the cluster's data or traffic in a group, or make it much larger than the others.
 func (c *collector) dominant(group int, rules []topology.Rule) {
 	sum, names := c.sumOf(group, rules)
 	total, limit := c.Skew.Total, max(0.5, 1.5/float64(c.Skew.Groups))
@@ -118,7 +119,21 @@ func (c *collector) dominant(group int, rules []topology.Rule) {
 	if parts != nil {
 		c.add(Problem{Level: LevelNotice, Code: "colocation-skew", Subject: Group(group), Group: group, Remedy: c.ruleRemedy(group, rules[0], sum),
 			Cause: fmt.Sprintf("automatic rule %s puts %s in group %d, so more groups hardly help", names, strings.Join(parts, " and "), group)})
+	} else if excess := c.excessOf(group, sum); excess > 0 {
+		c.add(Problem{Level: LevelNotice, Code: "colocation-skew", Subject: Group(group), Group: group, Remedy: c.ruleRemedy(group, rules[0], sum),
+			Cause: fmt.Sprintf("automatic rule %s keeps %s in group %d, which is %d%% larger than the average", names, bytesize.Format(sum.Bytes), group, excess)})
 	}
+}
+
+// excessOf returns the percentage by which a group is larger than the average, or 0 unless that exceeds colocate-max-share because of
+// rules with the given load.
+func (c *collector) excessOf(group int, rules Load) int64 {
+	average, share := c.Skew.Total.Bytes/int64(max(c.Skew.Groups, 1)), int64(c.State.Settings.Int("colocate-max-share"))
+	excess := c.Servers[c.State.Groups[group].Master].Memory - average
+	if average == 0 || share == 100 || excess <= max(minExcessBytes, average*share/100) || rules.Bytes < excess/2 {
+		return 0
+	}
+	return 100 * excess / average
 }
 
 // ruleRemedy returns the ways to relieve a group, given its largest rule and the load of all its rules.

@@ -28,6 +28,7 @@ var ruleless = []string{
 	"ZADD day:# 1 a; ZADD day:@ 2 a; ZUNION 2 day:# day:@ WITHSCORES; ZINTERSTORE week:# 2 day:# day:@; DEL day:# day:@ week:#",
 	"PFADD seen:# a b; PFADD seen:@ b c; PFCOUNT seen:# seen:@; DEL seen:# seen:@",
 	"XADD room:# 1 m #; XREAD BLOCK 1000 STREAMS room:@ room:# 0 0; DEL room:#",
+	"HSET login:# user #; RENAME login:# login:@; COPY login:@ login:#; RENAMENX login:# login:@; HGETALL login:@; DEL login:# login:@",
 }
 
 // newer holds further such habits, by the command that only some servers have.
@@ -102,8 +103,7 @@ func TestUnshardableHabits(t *testing.T) {
 		split    bool
 	}{
 		{"an index", index, maxMemory, "sends MULTI HINCRBY ZADD EXEC", true},
-		{"RENAME", "RENAME user:# user:@; HLEN user:@", maxMemory, "sends RENAME", true},
-		{"WATCH", watch, "40mb", "sends WATCH", false},
+		{"WATCH", watch, "26mb", "sends WATCH", false},
 		{"a cluster that starts empty", index + "; " + watch + "; RENAME user:# user:@", "40mb", "", false},
 	} {
 		t.Run(h.name, func(t *testing.T) {
@@ -204,7 +204,7 @@ func TestTagsWithAZeroByte(t *testing.T) {
 		"return(redis.call('sunionstore','{'..KEYS[1]..'}'..KEYS[1],KEYS[1])+redis.call('del',KEYS[1])) 1 \x00tags\x00tag#; EXISTS item.@"
 	newCluster(t, 3, maxMemory).fill().compare(invalidate, 0, 200)
 
-	c := newCluster(t, 3, "40mb").fill()
+	c := newCluster(t, 3, "26mb").fill()
 	large := strings.ReplaceAll(invalidate, "item.", "user:") // these items are too many for an automatic rule
 	c.compare(large, 0, firstCalls)
 	line := cli.CommandLine(c.awaitDegraded("cross-slot", "sends EVAL")[0])

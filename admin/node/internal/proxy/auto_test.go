@@ -113,14 +113,14 @@ func TestAutomaticRulesStartNarrow(t *testing.T) {
 	resptest.Long(t)
 	a := newAuto(t, 2, 3)
 	a.fill("user:", 300, "v")
-	a.want("CLIENT SETNAME shell; RENAME user:1 user:20; GET user:20", "v")
+	a.want("CLIENT SETNAME shell; MSETNX user:1 w user:20 w; GET user:20", "v")
 	a.wantRules("user:1{} user:20{}")
 	var rules []admin.Rule
 	nodetest.Must(t, json.Unmarshal([]byte(a.do("CODIS.JSON CODIS.COLOCATE LIST")), &rules))
-	if r := rules[0]; !r.Automatic || r.Command != "RENAME" || !strings.Contains(string(r.Client), "(calls itself shell)") || *r.Keys != 1 {
+	if r := rules[0]; !r.Automatic || r.Command != "MSETNX" || !strings.Contains(string(r.Client), "(calls itself shell)") || *r.Keys != 2 {
 		t.Errorf("got rule %+v", r)
 	}
-	a.want("CODIS.HISTORY", "(calls itself shell) via n2", "automatic co-location rule "+rules[0].Name+" for RENAME")
+	a.want("CODIS.HISTORY", "(calls itself shell) via n2", "automatic co-location rule "+rules[0].Name+" for MSETNX")
 	for i := 100; i < 200; i++ {
 		a.want(fmt.Sprintf("MULTI; RENAME user:%d user:%d; INCR user:count; EXEC", i, i+1000), fmt.Sprint(i-99))
 	}
@@ -317,7 +317,7 @@ func TestAutomaticRuleInterruptsMigration(t *testing.T) {
 	job := a.job("CODIS.MIGRATE 0 1023 3 KEYS 5")
 	a.await("a batch", func(s *topology.State) bool { return len(s.Jobs[uint64(job)].Batches) > 0 })
 	for i := range 5 {
-		a.want(fmt.Sprintf("RENAME q:%d q:%d", i, i+1000), "OK")
+		a.want(fmt.Sprintf("MSETNX q:%d v q:%d v", i, i+1000), "0")
 	}
 	if a.wantRules("q:"); a.state().Jobs[uint64(job)].State != topology.JobRunning {
 		t.Fatal("the migration has ended")
@@ -374,6 +374,7 @@ func TestAutomaticRuleOutlastsSwitchover(t *testing.T) {
 func TestStalledServerDoesNotDecideOnARule(t *testing.T) {
 	resptest.Long(t)
 	a := newAuto(t, 2, 2, "--maxmemory", "40mb")
+	a.want("CODIS.CONFIG SET colocate-max-share 20", "OK")
 	for i, stall := range []time.Duration{2 * time.Second, 4 * time.Second} {
 		during := func(lines string) string {
 			a.servers[1].Pause(t)
@@ -390,8 +391,9 @@ func TestStalledServerDoesNotDecideOnARule(t *testing.T) {
 
 func TestAutomaticRulesAreBounded(t *testing.T) {
 	a := newAuto(t, 1, 2, "--maxmemory", "20mb")
+	a.want("CODIS.CONFIG SET colocate-max-share 20", "OK")
 	a.fill("big:", 60, strings.Repeat("v", 100_000))
-	a.want("EVAL return(redis.call('keys','big:*')) 1 big:1", "CROSSSLOT", "or run CODIS.COLOCATE ADD big PREFIX big:", "more than 25%", "colocate-max-share")
+	a.want("EVAL return(redis.call('keys','big:*')) 1 big:1", "CROSSSLOT", "or run CODIS.COLOCATE ADD big PREFIX big:", "more than 20%", "colocate-max-share")
 	a.want("MULTI; SET a 1; SET b 1; EVAL return 0; EXEC; ACL SETUSER app on >pw ~t:42:* ~odd:*:x +@all role:read", "OK")
 	a.want("AUTH app pw; EVAL return(#redis.call('keys','t:42:*')) 1 t:42:a", "0")
 	a.wantRules("a{} b{} t:42:")
@@ -464,10 +466,11 @@ func TestGrowthAppliesRecordedRules(t *testing.T) {
 	}
 	a.want("MULTI; MSET cache:1 a cache:2 b; EXPIRE cache:1 100; EXPIRE cache:2 100; EXEC; EVAL return(redis.call('incr',KEYS[1]..':n')) 1 dramatiq", "1")
 	a.want("PING" + repeated("MSETNX obj:%[1]d 1 obj:%[1]d:tags %d"))
+	a.want("CODIS.CONFIG SET colocate-max-share 20", "OK")
 	a.fill("big:", 70, strings.Repeat("v", 100_000))
 	a.servers[0].Do(t, "CONFIG", "SET", "maxmemory", "20mb")
 	nodetest.WaitText(t, a.addr, "CODIS.JSON CODIS.INFO", `"size_bytes":20971520`)
-	a.want("PING"+repeated("RENAME big:%d big:%d")+"; CODIS.REBALANCE", "BUSY", "colocate-max-share", "PREFIX big:")
+	a.want("PING"+repeated("MSETNX big:%d v big:%d v")+"; CODIS.REBALANCE", "BUSY", "colocate-max-share", "PREFIX big:")
 	a.want("CODIS.CONFIG SET colocate-max-share 50; CODIS.REBALANCE DRYRUN", "an automatic rule keeps together keys dramatiq*")
 	a.wantRules("")
 	nodetest.WaitDone(t, a.addr, a.job("CODIS.REBALANCE"))

@@ -14,6 +14,7 @@ const takeJob = "local id = redis.call('lpop', KEYS[1]) if id then redis.call('h
 
 func TestRefusedRuleLosesNoJob(t *testing.T) {
 	a := newAuto(t, 2, 3, "--maxmemory", "20mb")
+	a.want("CODIS.CONFIG SET colocate-max-share 20", "OK")
 	a.fill("job:100", 70, strings.Repeat("v", 100_000))
 	var workers sync.WaitGroup
 	for worker := range 4 {

@@ -61,6 +61,7 @@ func (o *operator) transact(prefix string, n int) error {
 
 func transactionTooLargeForARule(t *testing.T) *operator {
 	o, c, servers := sharded(t, "--maxmemory", "50mb")
+	o.admin("CODIS.CONFIG SET colocate-max-share 20")
 	o.inflate()
 	awaitMemory(t, c, servers, 400)
 	nodetest.Must(t, o.transact("big:", 1))
