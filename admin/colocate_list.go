@@ -27,7 +27,7 @@ type Rule struct {
 	Command   Text         `json:"command" doc:"The latest command that added or widened an automatic rule"`
 	Client    Text         `json:"client" doc:"The client that sent that command"`
 	Kind      string       `json:"kind" enum:"pin,exact,object,split" doc:"pin: all keys share one slot; exact: the same, for the listed keys only; object: the keys with one ID share a slot; split: transactions run once per group"`
-	Separator Text         `json:"separator" doc:"The character that ends the ID, in a rule for objects"`
+	Separator Text         `json:"separator" doc:"The character that ends the ID, in a rule for objects; empty if its prefixes are patterns"`
 }
 
 func (o *Ops) rules(ctx context.Context, who Caller, _ none) (list List[Rule], _ error) {

@@ -33,6 +33,8 @@ var errRulePending = errors.New("TRYAGAIN these keys need a co-location rule, wh
 type crossSlot struct {
 	error
 	use affinity.Use
+	// transfer is set for a RENAME or COPY that can run across groups if it gets no rule.
+	transfer bool
 }
 
 // colocator gets the rules that a loop's requests need.
@@ -62,7 +64,7 @@ func demandKind(d affinity.Demand) string {
 	if d.Batch {
 		return fmt.Sprint(d.Keys[0].DB, d.Objects[0].Prefix, d.Objects[0].Others, d.Reach == nil, d.Reach)
 	}
-	return fmt.Sprint(d.Family, d.Open, d.Script, d.ReadOnly, d.Reach == nil, d.Reach)
+	return fmt.Sprint(d.Family, d.Open, d.Script, d.Transfer, d.ReadOnly, d.Reach == nil, d.Reach)
 }
 
 // demandID identifies the demands that get the same reply from the leader.
@@ -93,7 +95,12 @@ func (c *colocator) resolve(s *session, cmd *command.Command, err error) error {
 	d := affinity.NewDemand(spans.use, s.origin(cmd))
 	d.Script = cmd.RunsScript() || s.txn.hasScript()
 	d.Eager = !d.Script && s.txn.watch == nil && cmd.Name != "watch" // the job's later cutovers would abort a WATCH
+	d.Transfer = spans.transfer
 	call, reason := c.request(d, spans.use)
+	if d.Transfer && reason != nil && !errors.Is(reason, errRulePending) {
+		c.l.post(s.awaitStep(transferStep))
+		return nil
+	}
 	switch c.count(s, d.Origin, spans.use, reason); {
 	case reason == nil:
 		return c.wait(s, call)
@@ -114,9 +121,26 @@ func (c *colocator) count(s *session, origin affinity.Origin, use affinity.Use, 
 		}
 		names = slices.Compact(append(names, origin.Command))
 	}
+	if use.Script == "" {
+		use.Script = c.scriptOf(s)
+	}
 	if !errors.Is(refusal, errRulePending) {
 		c.l.r.affinities.Count(use, affinity.Traffic{Commands: strings.Join(names, " "), Client: origin.Client, Refused: refusal != nil}, time.Now())
 	}
+}
+
+// scriptOf returns the name of the script in the request that a session is dispatching, or of the first one in its transaction, or "".
+func (c *colocator) scriptOf(s *session) string {
+	if tx := s.txn.open; tx != nil {
+		if i := slices.IndexFunc(tx.commands, func(c queued) bool { return c.cmd.RunsScript() }); i >= 0 {
+			return tx.request(i).Script().Name
+		}
+	} else if scanner := queueScanner(); s.lastCommand.RunsScript() {
+		if n, _ := scanner.Next(c.l.current); n > 0 {
+			return (&affinity.Request{Cmd: s.lastCommand, Args: scanner.Args()}).Script().Name
+		}
+	}
+	return ""
 }
 
 // CrossSlotTraffic returns the kinds of requests that currently wait for co-location rules on this node, or are refused.

@@ -13,8 +13,12 @@ import (
 	"codis/router/resp"
 )
 
-// composeStep is done once a request has turned out to need a rule.
-const composeStep = "compose"
+const (
+	// composeStep is done once a request has turned out to need a rule.
+	composeStep = "compose"
+	// transferStep is done once a RENAME or COPY has got no rule, for example because its names keep changing.
+	transferStep = "transfer"
+)
 
 // composition is a command that package compose runs on a goroutine. It implements compose.Servers. Its slots are in flight throughout, so
 // their servers stay the same.
@@ -43,7 +47,7 @@ func (s *session) composes(r *affinity.Request) bool {
 		return false
 	case r.IsTransfer():
 		return t.Placement.HasSplits() && t.Placement.Splits(r.DB, r.Args[1]) && t.Placement.Splits(r.DB, r.Args[2]) ||
-			t.Limits.SplitTransfers && r.TransfersBetweenIDs()
+			t.Limits.SplitTransfers && (r.TransfersBetweenIDs() || s.hasDone(transferStep))
 	}
 	return t.Limits.SplitBatches && r.Spreads()
 }
@@ -93,7 +97,7 @@ func (tx *transaction) composes(r *affinity.Request) bool {
 // placeComposed is like place for such a command. It needs no slot if the transaction is split.
 func (t *txState) placeComposed(r *affinity.Request) (int, error) {
 	if !t.open.splits {
-		return noSlot, &crossSlot{errCrossSlot, affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(nil)}}
+		return noSlot, &crossSlot{error: errCrossSlot, use: affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(nil)}}
 	}
 	t.open.split = true
 	return noSlot, nil

@@ -13,6 +13,7 @@ import (
 	"codis/raftstore/topology"
 	"codis/router/affinity"
 	"codis/router/command"
+	"codis/router/internal/scripts"
 )
 
 var errNoDatabase = errors.New("ERR DB index is out of range")
@@ -81,7 +82,11 @@ func (lc *locator) admit(s *session, r *affinity.Request) (int, error) {
 	} else if to, at := r.Cmd.Destination(r.Args); at > 0 && to >= lc.l.table.Databases && !lc.l.table.OneGroup {
 		return slot, errNoDatabase
 	}
-	return slot, lc.span(s, r.Cmd, affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(make([]affinity.Key, 0, 16))}, cmp.Or(refusal, errCrossSlot))
+	err = lc.span(s, r.Cmd, affinity.Use{Kind: topology.AffinityCommand, Keys: r.AppendKeys(make([]affinity.Key, 0, 16))}, cmp.Or(refusal, errCrossSlot))
+	if spans, ok := errors.AsType[*crossSlot](err); ok {
+		spans.transfer = r.IsTransfer() && lc.l.table.Limits.SplitTransfers && !s.txn.active() && !s.hasDone(composeStep)
+	}
+	return slot, err
 }
 
 // admitRuled records whether a request depends on co-location rules. Scripts under a database rule are not sampled, so they are
@@ -105,10 +110,11 @@ func (lc *locator) span(s *session, cmd *command.Command, use affinity.Use, refu
 		return nil
 	case lc.l.r.automatic():
 		kind, isTransfer := topology.AffinityCommand, cmd.Name == "rename" || cmd.Name == "renamenx" || cmd.Name == "copy"
-		if isTransfer && use.Keys[0].DB == use.Keys[1].DB && s.txn.open == nil && !lc.l.table.Limits.SplitTransactions {
+		splittable := isTransfer && use.Keys[0].DB == use.Keys[1].DB || cmd.RunsScript() && len(use.Keys) <= scripts.MaxOrderedKeys
+		if splittable && s.txn.open == nil && !lc.l.table.Limits.SplitTransactions {
 			kind = topology.AffinityTransaction // a RuleSplit would serve it
 		}
-		return &crossSlot{refusal, affinity.Use{Kind: kind, Keys: slices.Clone(use.Keys)}}
+		return &crossSlot{error: refusal, use: affinity.Use{Kind: kind, Keys: slices.Clone(use.Keys)}}
 	}
 	return lc.refuse(s, cmd, use, refusal)
 }

@@ -48,7 +48,7 @@ type shape struct {
 func shapeOf(shapes *map[shapeKey]*shape, p *topology.Placement, r *affinity.Request) *shape {
 	key := shapeKey{db: r.DB, args: min(len(r.Args), 32), ruleSlot: noSlot}
 	if r.Cmd.RunsScript() {
-		key.tagged = slices.ContainsFunc(inputsOf(r).Args, looksTagged)
+		key.tagged = slices.ContainsFunc(r.Inputs().Args, looksTagged)
 	} else {
 		key.module = int(r.Cmd.ID)
 	}

@@ -107,7 +107,7 @@ func (c *scriptCall) confinement(caller *acl.User) []string {
 		return append(rules, caller.ServerKeyRules()...)
 	}
 	names, globs := keyGlobs(c.scope)
-	names = append(names, c.inputs().Keys...)
+	names = append(names, c.Inputs().Keys...)
 	if c.waited != nil && c.waited.placement == t.Placement {
 		names = append(names, c.waited.keys...)
 	}

@@ -59,7 +59,7 @@ func (a *aclAudit) follow(b *backend, q *request, w *rewrite) {
 
 // audited returns the rewrite for a call that the ACL confines with script-keys check. After a denial, it asks for the key's rule.
 func (c *scriptCall) audited(a *aclAudit) *rewrite {
-	c.Request = c.keep(cloneArgs(c.Args[:3+len(c.inputs().Keys)]))
+	c.Request = c.keep(cloneArgs(c.Args[:3+len(c.Inputs().Keys)]))
 	return &rewrite{finish: func(reply []byte) []byte {
 		if !a.denied {
 			return reply

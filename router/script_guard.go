@@ -219,8 +219,6 @@ func (w *rewrite) then(convert func([]byte) []byte) *rewrite {
 
 func (c *scriptCall) caller() *acl.User { return cmp.Or(c.s.login.account, acl.Unrestricted) }
 
-func (c *scriptCall) inputs() analysis.Call { return inputsOf(c.Request) }
-
 // findCode sets the call's code. missing is the error if the server does not have it. If ready is false, the session is paused.
 func (c *scriptCall) findCode(now *scripts.Situation) (missing string, ready bool) {
 	l, bySHA := c.g.l, c.Cmd.Flags.Has(command.FlagScript)
@@ -272,7 +270,7 @@ func (c *scriptCall) assess(now *scripts.Situation) {
 	}
 	c.shape, now.Reach = shapeOf(&h.shapes, p, c.Request), analysis.Unknown
 	if c.setScope() {
-		now.Reach = max(doubts, c.entry.Reach(c.inputs(), c.scope))
+		now.Reach = max(doubts, c.entry.Reach(c.Inputs(), c.scope))
 	}
 	_, whole := p.DatabaseSlot(c.DB)
 	if whole && !code.NamesDatabase() && !(code.Computed && now.Mode == scripts.Check) {
@@ -281,7 +279,7 @@ func (c *scriptCall) assess(now *scripts.Situation) {
 	c.relays = now.Reach > analysis.Inside && (now.Mode == scripts.Check || now.Mode == scripts.Watch && l.table.Limits.CheckScripts) && c.mayRelay()
 	now.Writes = c.entry.Writes && !c.Cmd.Flags.Has(command.FlagReadonly)
 	now.Wrappable, now.Stateful = c.isWrappable(), now.Function && code.Stateful
-	now.Unrouted = len(c.Keys) == 0 && !whole && c.entry.FirstKey(c.inputs()) == nil
+	now.Unrouted = len(c.Keys) == 0 && !whole && c.entry.FirstKey(c.Inputs()) == nil
 	now.Unexplored, now.Lists, now.Strays, now.Idle, now.Slow = c.shape.rehearsals > 0, h.lists && !whole, h.strays(p), !h.busy && !whole, h.slow
 	if !now.Due {
 		now.Due, now.Throttled = l.now >= c.shape.next, !l.keySampler.affords(c.shape)
@@ -339,7 +337,7 @@ func (g *scriptGuard) anchorOf(s *session, r *affinity.Request) []byte {
 	if c.identify(); c.waited != nil && c.waited.anchor != nil {
 		return c.waited.anchor
 	}
-	if first := c.entry.FirstKey(c.inputs()); first != nil || s.txn.active() {
+	if first := c.entry.FirstKey(c.Inputs()); first != nil || s.txn.active() {
 		return first
 	}
 	return c.history.anchor

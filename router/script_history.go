@@ -176,7 +176,7 @@ func (c *scriptCall) noteStray(run *affinity.ScriptRun) {
 		return
 	}
 	last := use.Keys[len(use.Keys)-1]
-	for n := range c.entry.Names(c.inputs()) {
+	for n := range c.entry.Names(c.Inputs()) {
 		if !n.Whole && len(n.Head) > 0 && last.DB == c.DB && bytes.HasPrefix(last.Name, n.Head) && !bytes.ContainsAny(last.Name, `{*?[\`) {
 			run.AccessAll(nil, [][][]byte{{[]byte("keys"), bytes.Clone(n.Head)}})
 		}
@@ -187,7 +187,7 @@ func (c *scriptCall) noteStray(run *affinity.ScriptRun) {
 func (c *scriptCall) recordProof() {
 	c.history.recordAt = c.g.l.now + sampleInterval
 	run := affinity.NewScriptRun(c.g.l.table.Placement, c.Request)
-	for n := range c.entry.Names(c.inputs()) {
+	for n := range c.entry.Names(c.Inputs()) {
 		run.AccessAll(nil, [][][]byte{{[]byte("get"), bytes.Clone(n.Head)}})
 	}
 	c.g.l.r.affinities.Finish(run, true)

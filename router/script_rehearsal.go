@@ -152,7 +152,7 @@ func (c *scriptCall) rehearsed(report *scripts.Report, mode scripts.Mode, d scri
 	h.lists = h.lists || report.Listed && d.Confine // the ACL permits KEYS and SCAN only after a rehearsal
 	c.noteLists(&w.listing, report)
 	h.busy = h.busy || slices.ContainsFunc(run.Included, func(key []byte) bool {
-		return !bytes.Equal(key, c.Anchor) && !slices.ContainsFunc(c.inputs().Keys, func(own []byte) bool { return bytes.Equal(own, key) })
+		return !bytes.Equal(key, c.Anchor) && !slices.ContainsFunc(c.Inputs().Keys, func(own []byte) bool { return bytes.Equal(own, key) })
 	})
 	switch _, strayed := run.Use(); {
 	case d.Confine && slices.ContainsFunc(report.Commands, isSelect):

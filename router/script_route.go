@@ -65,57 +65,53 @@ func (g *scriptGuard) lookUp(s *session, r *affinity.Request) (_ *scriptCall, ta
 // readingCommand selects the connection for a step that writes nothing.
 var readingCommand = command.Command{Flags: command.FlagReadonly}
 
-// inputsOf returns the KEYS and ARGV of a script call.
-func inputsOf(r *affinity.Request) analysis.Call {
-	n := 0
-	for _, digit := range r.Args[2] { // AppendKeys has verified the number
-		n = 10*n + int(digit-'0')
-	}
-	return analysis.Call{Keys: r.Args[3 : 3+n], Args: r.Args[3+n:]}
-}
-
-// narrow removes the entries of KEYS that a call does not use as keys from r.Keys, so that they need no rule. The entries of a call in one
-// slot stay unless none is used, because they may be meant to choose the server.
+// narrow removes the entries of KEYS that a call does not use as keys from r.Keys, so that they need no rule.
 func (g *scriptGuard) narrow(r *affinity.Request) {
-	l, mode := g.l, g.l.scriptMode()
-	if len(r.Keys) == 0 || mode == scripts.Allow || mode == scripts.Deny {
+	l, mode, p := g.l, g.l.scriptMode(), g.l.table.Placement
+	spans := len(r.Keys) > 1 && r.Slot(p) == everySlot
+	// In a call that has one slot, an entry with a hash tag or a rule may be meant to choose the server.
+	mayGo := func(at int) bool {
+		_, rule := p.Locate(r.DB, r.Args[at])
+		return spans || rule == nil && !looksTagged(r.Args[at])
+	}
+	if mode == scripts.Allow || mode == scripts.Deny || !slices.ContainsFunc(r.Keys, mayGo) {
 		return
 	}
-	var entry *analysis.Entry
-	if g.known.refresh(l); !isFunction(r) {
-		entry = g.known.script(l, r).Code.Entry("")
-	} else if f := findFunction(g.functions, r.Args[1]); f != nil {
-		if library, own := f.analyze(&g.known); !library.Code.Stateful {
-			entry = own
-		}
-	}
+	entry, call := g.entryOf(r), r.Inputs()
 	if entry == nil {
 		return
 	}
-	call, p := inputsOf(r), l.table.Placement
-	isUsed := func(at int) bool { return entry.UseOf(call, at-3) == analysis.Used }
+	goes := func(at int) bool { return mayGo(at) && entry.UseOf(call, at-3) != analysis.Used }
 	isNumber := func(at int) bool { return len(r.Args[at]) > 0 && entry.UseOf(call, at-3) == analysis.Doubtful }
-	anchors := entry.HasKeys() && l.table.Limits.CheckScripts // otherwise its keys may be stranded where the entries are
-	switch spans := len(r.Keys) > 1 && r.Slot(p) == everySlot; {
-	case slices.ContainsFunc(r.Keys, isUsed):
-		if spans {
-			r.Keys = slices.DeleteFunc(r.Keys, func(at int) bool { return !isUsed(at) })
+	switch {
+	case slices.ContainsFunc(r.Keys, func(at int) bool { return !goes(at) }):
+		if len(r.Keys) > 1 {
+			r.Keys = slices.DeleteFunc(r.Keys, goes)
 		}
 	case slices.ContainsFunc(r.Keys, isNumber):
-	case spans && !anchors:
-		r.Keys = r.Keys[:1]
-	case spans:
+	case entry.HasKeys() && l.table.Limits.CheckScripts && (spans || !entry.UsesOnlyDeclared()): // unchecked, its keys may be stranded here
 		r.Keys = r.Keys[:0]
-	case anchors && !entry.UsesOnlyDeclared() && !looksTagged(call.Keys[0]):
-		if _, rule := p.Locate(r.DB, call.Keys[0]); rule == nil {
-			r.Keys = r.Keys[:0]
+	default:
+		r.Keys = r.Keys[:1]
+	}
+}
+
+// entryOf returns what is known about the code of a call without asking a server, or nil if the fence could not check the call.
+func (g *scriptGuard) entryOf(r *affinity.Request) *analysis.Entry {
+	if g.known.refresh(g.l); !isFunction(r) {
+		return g.known.script(g.l, r).Code.Entry("")
+	}
+	if f := findFunction(g.functions, r.Args[1]); f != nil {
+		if library, entry := f.analyze(&g.known); !library.Code.Stateful {
+			return entry
 		}
 	}
+	return nil
 }
 
 // doubts returns the reach that the entries which narrow has removed give a call. A dry run shows whether a number is a key after all.
 func (c *scriptCall) doubts() (reach analysis.Reach) {
-	call, kept := c.inputs(), c.Keys
+	call, kept := c.Inputs(), c.Keys
 	for i := 0; i < len(call.Keys) && len(c.Keys) < len(call.Keys); i++ {
 		switch {
 		case len(kept) > 0 && kept[0] == i+3:

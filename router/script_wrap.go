@@ -74,7 +74,7 @@ func (c *scriptCall) request(d scripts.Decision) (*scripts.Wrapper, []byte) {
 		g.nonce = rand.Text()[:tokenSize]
 	}
 	*p = scripts.Plan{Decision: d, Nonce: g.nonce, DB: c.DB, Scope: c.scope, FirstKey: firstKey(c.Request), ReadOnly: c.Cmd.Flags.Has(command.FlagReadonly)}
-	p.Relay, p.Narrowed = c.relay, len(c.Keys) < len(c.inputs().Keys)
+	p.Relay, p.Narrowed = c.relay, len(c.Keys) < len(c.Inputs().Keys)
 	queued, _ := c.s.txn.counts()
 	if p.InTransaction = queued > 1; c.waited != nil {
 		p.Cleared = c.waited.cleared

@@ -191,7 +191,7 @@ func (sp *splitter) awaitsReunion(s *session, cmd *command.Command, args [][]byt
 	for i := cmd.First; i < len(args); i += cmd.Step {
 		use.Keys = append(use.Keys, affinity.Key{DB: s.db, Name: args[i]})
 	}
-	return use.HasOneTag(p) && use.Slot(p) == everySlot && sp.l.r.automatic() && sp.l.colocator.resolve(s, cmd, &crossSlot{errCrossSlot, use}) == nil
+	return use.HasOneTag(p) && use.Slot(p) == everySlot && sp.l.r.automatic() && sp.l.colocator.resolve(s, cmd, &crossSlot{error: errCrossSlot, use: use}) == nil
 }
 
 // serverOf returns the server for one key of a split command whose slots are not paused.

@@ -62,7 +62,7 @@ func (l *loop) readsAllGroups(r *affinity.Request) bool {
 // itself or, for SCAN, sends it to the group that the cursor names.
 func (t *txState) placeClusterRead(r *affinity.Request) (int, error) {
 	if !t.open.splits {
-		return noSlot, &crossSlot{errWholeDatabaseIn(r.Cmd), affinity.Use{Kind: topology.AffinityCommand, Keys: []affinity.Key{{DB: r.DB}}}}
+		return noSlot, &crossSlot{error: errWholeDatabaseIn(r.Cmd), use: affinity.Use{Kind: topology.AffinityCommand, Keys: []affinity.Key{{DB: r.DB}}}}
 	}
 	t.open.split = true
 	return noSlot, nil

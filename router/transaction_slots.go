@@ -86,7 +86,7 @@ func (t *txState) awaitRule(s *session, cmd *command.Command) (taken bool) {
 		if use.Keys = append(use.Keys, spans.use.Keys...); t.hasCrossSlotCommand(s) {
 			use.Kind = topology.AffinityCommand
 		}
-		err = &crossSlot{spans.error, use}
+		err = &crossSlot{error: spans.error, use: use}
 	}
 	switch err = s.l.colocator.resolve(s, cmd, err); {
 	case err == nil:

@@ -31,7 +31,7 @@ func ruleTable(rules []admin.Rule) [][]string {
 		for _, p := range r.Prefixes {
 			prefixes = append(prefixes, strconv.Quote(p))
 		}
-		slot := map[string]string{"object": "by ID before " + string(r.Separator), "split": "split"}[r.Kind]
+		slot := map[string]string{"object": strings.TrimSuffix("by ID before "+string(r.Separator), " before "), "split": "split"}[r.Kind]
 		if r.Job != nil {
 			r.State += fmt.Sprintf(" (job %d)", *r.Job)
 		}

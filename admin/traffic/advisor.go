@@ -10,9 +10,10 @@ import (
 
 // advisor records which keys a capture uses together, as a node would.
 type advisor struct {
-	record affinity.Record
-	script *affinity.ScriptRun
-	open   map[string]*transaction // by client
+	record  affinity.Record
+	script  *affinity.ScriptRun
+	scripts affinity.CapturedScripts
+	open    map[string]*transaction // by client
 }
 
 type transaction struct {
@@ -36,6 +37,9 @@ func (a *advisor) observe(c call) {
 		if a.script != nil {
 			a.script.Access(r)
 		}
+		return
+	}
+	if t := a.open[c.client]; a.scripts.Adjust(r) && (t == nil || !t.multi) {
 		return
 	}
 	if r.Cmd.RunsScript() {

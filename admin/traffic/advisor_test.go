@@ -20,6 +20,8 @@ func TestSuggestions(t *testing.T) {
 		{"script that lists keys", "1 a EVAL s 1 x|1 lua SCAN 0", "CODIS.COLOCATE ADD db1 DB 1"},
 		{"script that lists a prefix", "0 a EVAL s 1 x:|0 lua KEYS x:*", "CODIS.COLOCATE ADD x PREFIX x:"},
 		{"script that lists its tag", "0 a EVAL s 1 {x}|0 lua SCAN 0 COUNT 9 MATCH {x}*", ""},
+		{"script that changes TTLs", "0 a EVAL redis.call('expire',KEYS[1],redis.call('ttl',KEYS[2])) 2 x y|0 lua TTL y|0 lua EXPIRE x 1", ""},
+		{"value in KEYS", "0 a EVAL redis.call('set',KEYS[1],KEYS[2]) 2 x 17|0 lua SET x 17", ""},
 		{"search", "0 a ft.search i x|1 a FT.SUGGET s x|2 a JSON.GET x", "CODIS.COLOCATE ADD db0 DB 0"},
 	} {
 		var capture, out strings.Builder

@@ -25,6 +25,7 @@ const noSlot = -1
 type checker struct {
 	// clients holds the clients that are in a transaction or watching keys.
 	clients map[string]*client
+	scripts affinity.CapturedScripts
 	// script is the most recent script. MONITOR lists a script's commands directly after it.
 	script struct {
 		name   string
@@ -61,7 +62,14 @@ func (j *checker) check(c *call) (name, why string) {
 	}
 	slot, why := slotOf(row, *c)
 	r := affinity.Parse(nil, c.db, c.args)
+	if open := j.clients[c.client]; r != nil && j.scripts.Adjust(r) && (open == nil || !open.multi) {
+		j.script.run = nil
+		return name, ""
+	}
 	if r != nil && row.RunsScript() {
+		if why == whySlots && r.Slot(nil) != affinity.SeveralSlots { // the other entries of KEYS are no keys
+			slot, why = r.Slot(nil), ""
+		}
 		j.script.name, j.script.run, j.script.failed = name, affinity.NewScriptRun(nil, r), why != ""
 	}
 	if r != nil && (row.Policy == command.PolicySplit || r.Spreads() || r.TransfersBetweenIDs()) {

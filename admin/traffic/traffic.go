@@ -15,6 +15,7 @@ import (
 
 	urfave "github.com/urfave/cli/v2"
 
+	"codis/router/affinity"
 	"codis/router/usertext"
 )
 
@@ -89,8 +90,8 @@ func (r *Report) Failures() (n int) {
 // Check reads a capture until EOF and reports the commands that would fail.
 func Check(in io.Reader) (*Report, error) {
 	r := &Report{failures: map[failure]*found{}}
-	j := checker{clients: map[string]*client{}}
-	a := advisor{open: map[string]*transaction{}}
+	j := checker{clients: map[string]*client{}, scripts: affinity.CapturedScripts{}}
+	a := advisor{open: map[string]*transaction{}, scripts: j.scripts}
 	err := read(in, func(c call) {
 		if isInternal(c.args[0]) {
 			return

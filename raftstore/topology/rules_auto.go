@@ -75,9 +75,9 @@ func (s *State) Superseded(r Rule) (names []string) {
 	return names
 }
 
-// ServesTransactions reports whether an automatic rule was last needed by a transaction, RENAME or COPY, and not by a script.
+// ServesTransactions reports whether an automatic rule was last needed by a request that a RuleSplit would also serve.
 func (r Rule) ServesTransactions() bool {
-	return r.Auto != nil && (r.Auto.Command == "EXEC" || r.Auto.Splittable) && !r.Auto.Undeclared
+	return r.Auto != nil && (r.Auto.Command == "EXEC" && !r.Auto.Undeclared || r.Auto.Splittable)
 }
 
 // maxExactEntries is the maximum number of entries for rules of the kind RuleExact in the history. They can be frequent.

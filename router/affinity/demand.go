@@ -31,6 +31,8 @@ type Demand struct {
 	Undeclared bool `json:"undeclared,omitempty"`
 	// Splittable is set for a request that could run separately on each group.
 	Splittable bool `json:"splittable,omitempty"`
+	// Transfer is set for a RENAME or COPY that runs across groups if it gets no rule.
+	Transfer bool `json:"transfer,omitempty"`
 	// Shape is ignored.
 	//
 	// Deprecated: the leader compares Keys with its rules.

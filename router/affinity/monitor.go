@@ -1,8 +1,13 @@
 package affinity
 
 import (
+	"slices"
 	"strconv"
 	"strings"
+
+	"codis/router/command"
+	"codis/router/internal/analysis"
+	"codis/router/internal/scripts"
 )
 
 // Line is a parsed line of MONITOR output.
@@ -35,4 +40,29 @@ func ParseLine(text string) (line Line, ok bool) {
 		line.Args, rest = append(line.Args, []byte(arg)), rest[len(quoted):]
 	}
 	return line, true
+}
+
+// CapturedScripts holds the scripts whose text a capture contains, by SHA1.
+type CapturedScripts map[string]*analysis.Entry
+
+// Adjust learns the script of EVAL or SCRIPT LOAD. For a call of a known script, it removes the entries of KEYS that are not used as keys
+// from r.Keys, unless none would remain. It reports whether the call runs across groups without a rule.
+func (c CapturedScripts) Adjust(r *Request) (relayed bool) {
+	var text []byte
+	if r.Cmd.Name == "script|load" {
+		text = r.Args[2]
+	} else if r.Cmd.Flags.Has(command.FlagScriptText) {
+		text = r.Args[1]
+	}
+	if text != nil && len(c) < maxKnownScripts && c[scripts.SHA(text)] == nil {
+		c[scripts.SHA(text)] = analysis.Script(text, nil).Entry("")
+	}
+	if !r.Cmd.RunsScript() || c[r.Script().Name] == nil {
+		return false
+	}
+	entry := c[r.Script().Name]
+	if used := slices.DeleteFunc(slices.Clone(r.Keys), func(at int) bool { return entry.UseOf(r.Inputs(), at-3) != analysis.Used }); len(used) > 0 {
+		r.Keys = used
+	}
+	return !entry.ChangesData
 }

@@ -23,6 +23,7 @@ const (
 var (
 	errBeyondReach = errors.New("the rule would reach beyond this user's key patterns")
 	errReadOnly    = errors.New("a user who may only read gets no rule for a database")
+	errVaries      = errors.New("the names vary")
 	errApart       = errors.New("the keys belong to separate rules that cannot be merged automatically")
 )
 
@@ -143,12 +144,15 @@ func Options(s *topology.State, p *topology.Placement, d Demand) (options []Opti
 	family, repeated := pl.family()
 	awaits := pl.awaitsEvidence(family)
 	repeated = repeated && !awaits
+	if d.Transfer && repeated && object == nil && !pl.reunion {
+		return []Option{{Err: errVaries}}
+	}
 	hasID := len(pl.Objects) > 0 || learned.trial != nil && learned.trial.generated
 	pl.trying = s.Format >= topology.RulePatternFormat && (pl.Reach == nil || !pl.Open) && !repeated &&
 		(awaits || learned.trial != nil && (learned.trial.generated || !pl.mayBeNarrow()))
 	exact := pl.exactOption(family, learned.trial)
 	varies := slices.ContainsFunc(family, func(p topology.KeyPrefix) bool { return !isExact(p.Prefix) })
-	if exact != nil && varies && !pl.reunion && (!hasID || repeated) {
+	if exact != nil && varies && !pl.reunion && !d.Transfer && (!hasID || repeated) {
 		exact.Wider = pl.prefixOption(family, family)
 	}
 	// urgent puts the prefix rule before the rule for exact keys, because the next request is likely to use other keys. An Open demand
@@ -170,6 +174,9 @@ func Options(s *topology.State, p *topology.Placement, d Demand) (options []Opti
 	}
 	if joinsExact { // it turns the demand into a reunion
 		add(object)
+	}
+	if d.Transfer && options != nil {
+		return options
 	}
 	if hasDatabase(family) && !hasDatabase(pl.Family) { // only earlier requests have widened the family to the database
 		add(pl.prefixOption(pl.Family, pl.Family))
@@ -240,7 +247,8 @@ func (pl planning) family() (prefixes []topology.KeyPrefix, isRepeated bool) {
 // newRule returns an automatic rule without prefixes.
 func (pl planning) newRule(kind topology.RuleKind, db int, family []topology.KeyPrefix) topology.Rule {
 	auto := &topology.Automatic{Command: pl.Command, Client: pl.Client, Requests: 1, Undeclared: pl.Undeclared,
-		Splittable: pl.Splittable && !pl.reunion && pl.state.Format >= topology.RuleKindsFormat}
+		Splittable: pl.Splittable && !pl.reunion && pl.state.Format >= topology.RuleKindsFormat ||
+			pl.Undeclared && !pl.unchecked && pl.state.Format >= topology.RulePatternFormat}
 	for _, p := range family {
 		if p.DB == db {
 			auto.Family = append(auto.Family, p.Prefix)

@@ -161,13 +161,8 @@ func (pl planning) awaitsEvidence(family []topology.KeyPrefix) bool {
 	}
 	names := distinctTags(pl.Names)
 	return pl.learns() && len(similar) < maxTrials && slices.ContainsFunc(slices.Concat(readings(names)...), func(r reading) bool {
-		lacks := func(name string) bool { return indexWhole(name, r.id) < 0 }
-		return !slices.ContainsFunc(names, lacks) && slices.ContainsFunc(similar, func(sample []string) bool {
-			if r.generated { // a small number can also be a constant of one name
-				return slices.ContainsFunc(sample, lacks)
-			}
-			return !slices.ContainsFunc(sample, func(name string) bool { return !lacks(name) })
-		})
+		isWhole := !slices.ContainsFunc(names, func(name string) bool { return indexWhole(name, r.id) < 0 })
+		return isWhole && slices.ContainsFunc(similar, r.isAbsent)
 	})
 }
 
@@ -181,7 +176,7 @@ func (pl planning) test(r reading, samples [][]string) (_ *Option, trial *hypoth
 	}
 	unlike := 0
 	for _, sample := range samples {
-		if slices.ContainsFunc(sample, func(name string) bool { return !strings.Contains(name, r.id) }) {
+		if r.isAbsent(sample) {
 			unlike++
 		}
 	}
@@ -199,7 +194,7 @@ func (pl planning) test(r reading, samples [][]string) (_ *Option, trial *hypoth
 	}
 	h.others = others
 	object := r.object(others)
-	if object != nil && (object.Others != "" && pl.state.Format < topology.RuleBaseFormat || slices.ContainsFunc(r.names, pl.hasPattern) ||
+	if object != nil && (object.Others != "" && pl.state.Format < topology.RuleBaseFormat || slices.ContainsFunc(r.names, func(name string) bool { return pl.hasPattern(name) && pl.tagOf(name) != object.Prefix+object.ID }) ||
 		slices.ContainsFunc(h.texts, func(text string) bool { return strings.Contains(text[:strings.IndexByte(text, '{')], "*") })) {
 		object = nil
 	}

@@ -17,6 +17,8 @@ const (
 	maxReadNames  = 16
 	maxReadLength = 256
 	maxCommon     = 4
+	// minPartialID is the length of the shortest ID that can be a part of a word.
+	minPartialID = 4
 	// maxWords bounds the words of one affix that can be replaced with a wildcard.
 	maxWords = 6
 )
@@ -35,6 +37,16 @@ type reading struct {
 func (r reading) head(i int) string { return r.names[i][:r.heads[i]] }
 
 func (r reading) tail(i int) string { return r.names[i][r.heads[i]+len(r.id):] }
+
+// isAbsent reports whether another request lacks the ID. A small number can also be a constant there, so it must have the same place.
+func (r reading) isAbsent(names []string) bool {
+	return !slices.ContainsFunc(names, func(name string) bool {
+		if end := r.heads[0] + len(r.id); r.generated {
+			return strings.HasPrefix(name, r.names[0][:end]) && isBoundary(name, end)
+		}
+		return indexWhole(name, r.id) >= 0
+	})
+}
 
 // distinctTags returns the hash tags of keys, or nil unless the keys are a few of one database.
 func distinctTags(keys []Key) (tags []string) {
@@ -74,13 +86,19 @@ func readings(names []string) (lists [][]reading) {
 			var list []reading
 			for _, at := range slices.Backward(variationPoints(common)) {
 				r := reading{names: names, id: common[at:], common: common, generated: isID(firstSegment(common[at:]), false)}
+				byChance := at > 0 && !isDelimiter(rune(common[at-1])) && firstSegment(r.id) != r.id // as in v2:
 				for _, name := range plain {
 					start := find(name, text) + strings.Index(text, common) + at
-					r.heads, r.generated = append(r.heads, start), r.generated && isBoundary(name, start) && isBoundary(name, start+len(r.id))
+					isWhole := isBoundary(name, start) && isBoundary(name, start+len(r.id))
+					r.heads, r.generated = append(r.heads, start), r.generated && isWhole
+					byChance = byChance || !isWhole && (len(r.id) < minPartialID || strings.Trim(r.id, digits) == "")
 				}
-				if inWord := at > 0 && !isDelimiter(rune(common[at-1])) && firstSegment(r.id) != r.id; !inWord { // as in v2:
+				if !byChance {
 					list = append(list, r)
 				}
+			}
+			if list == nil {
+				continue
 			}
 			lists = append(lists, list)
 		}

@@ -1,7 +1,10 @@
 package affinity
 
 import (
+	"fmt"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -26,6 +29,8 @@ type Traffic struct {
 	Keys []topology.KeyPrefix `json:"keys"`
 	// Commands names the command, or those of the transaction.
 	Commands string `json:"commands"`
+	// Example names the script of the latest request and a few of its keys. It is empty for other requests.
+	Example string `json:"example,omitempty"`
 	// Client identifies the latest client.
 	Client   string `json:"client"`
 	Requests int    `json:"requests"`
@@ -46,10 +51,13 @@ func (r *recent) forget() {
 	r.list = nil
 }
 
-// Count adds a request to the node's Traffic. It sets the Keys and Requests of t.
+// Count adds a request to the node's Traffic. It sets the Keys, Example and Requests of t.
 func (r *Recorder) Count(u Use, t Traffic, now time.Time) {
 	t.Keys, t.Client = familyOfKeys(u), t.Client[:min(len(t.Client), maxTrafficText)]
 	t.Keys, t.Requests, t.last = t.Keys[:min(len(t.Keys), maxTrafficKeys)], 1, now
+	if u.Script != "" {
+		t.Example = fmt.Sprintf("script %.40s with %s", u.Script, exampleOf(u.Keys))
+	}
 	r.recent.mu.Lock()
 	defer r.recent.mu.Unlock()
 	list := slices.DeleteFunc(r.recent.list, func(old Traffic) bool {
@@ -61,6 +69,21 @@ func (r *Recorder) Count(u Use, t Traffic, now time.Time) {
 		return same || expired
 	})
 	r.recent.list = append(list[max(0, len(list)+1-maxTraffic):], t)
+}
+
+// exampleOf quotes the first keys and the last one, which is the undeclared one if there is any.
+func exampleOf(keys []Key) string {
+	var names []string
+	for i, key := range keys {
+		switch {
+		case i >= maxTrafficKeys-1 && i < len(keys)-1:
+		case key.Name == nil:
+			names = append(names, "the whole database")
+		default:
+			names = append(names, strconv.Quote(string(key.Name[:min(len(key.Name), maxTrafficText/maxTrafficKeys)])))
+		}
+	}
+	return "the keys " + strings.Join(names, ", ")
 }
 
 // Traffic returns the kinds of requests that have not stopped.

@@ -177,7 +177,7 @@ func (r *Recorder) Forget() {
 func (r *Recorder) Advice(u Use) string {
 	for _, s := range r.view.Load().suggestions() {
 		if coversKeys(s.keys, u.Keys) {
-			if u.Kind != topology.AffinityTransaction && u.Kind != topology.AffinityBatch {
+			if u.Kind == topology.AffinityCommand {
 				return s.Command()
 			}
 			return s.Remedy()

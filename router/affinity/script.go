@@ -8,6 +8,7 @@ import (
 
 	"codis/raftstore/topology"
 	"codis/router/command"
+	"codis/router/internal/analysis"
 	"codis/router/internal/scripts"
 )
 
@@ -22,6 +23,15 @@ func (r *Request) Script() Script {
 		return Script{strings.ToLower(printable(r.Args[1])), r.DB}
 	}
 	return Script{printable(r.Args[1]), r.DB}
+}
+
+// Inputs returns the KEYS and ARGV of a script call.
+func (r *Request) Inputs() analysis.Call {
+	n := 0
+	for _, digit := range r.Args[2] { // Command.AppendKeys has verified the number
+		n = 10*n + int(digit-'0')
+	}
+	return analysis.Call{Keys: r.Args[3 : 3+n], Args: r.Args[3+n:]}
 }
 
 // AppendScope appends the keys of a database that a script call may use.

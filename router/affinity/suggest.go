@@ -52,7 +52,7 @@ func (s Suggestion) Remedy() string {
 	if s.Split == nil {
 		return s.Command()
 	}
-	return s.Command() + " to put these keys on one server, or " + usertext.Command(s.Split) + " to allow non-atomic transactions on them"
+	return s.Command() + " to put these keys on one server, or " + usertext.Command(s.Split) + " to allow non-atomic transactions and scripts on them"
 }
 
 func (s Suggestion) String() string {
@@ -73,7 +73,7 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 	taken := namesOf(state)
 	record = slices.DeleteFunc(slices.Clone(record), func(a topology.Affinity) bool {
 		return a.Kind == topology.AffinityRuled && slices.ContainsFunc(state.Rules, func(r topology.Rule) bool { return overlap(a.Keys, keysOf(r)) }) ||
-			ignored(a, state) || served(a, placement)
+			ignored(a, state) || served(a, state, placement)
 	})
 	// inDatabaseRule reports whether a key's database has or needs a database rule. Such a rule cannot include keys of another
 	// database.
@@ -93,7 +93,7 @@ func Suggest(state *topology.State, record Record) (list []Suggestion) {
 		default:
 			split := a.Kind == topology.AffinityTransaction && state.Setting("transactions") == "split"
 			s := Suggestion{keys: a.Keys, Scripts: a.Scripts, needed: true, split: split}
-			if a.Kind == topology.AffinityTransaction && !split {
+			if a.Kind == topology.AffinityTransaction && !split || isRelayable(a, state) {
 				s.splittable = a.Keys
 			}
 			if !spansDatabases(a.Keys) || !slices.ContainsFunc(a.Keys, inDatabaseRule) {
@@ -174,9 +174,14 @@ func foreseen(state *topology.State) (record Record) {
 	return record
 }
 
+// isRelayable reports whether an entry is for the undeclared keys of scripts that a RuleSplit would let run across groups.
+func isRelayable(a topology.Affinity, s *topology.State) bool {
+	return a.Kind == topology.AffinityScript && !spansDatabases(a.Keys) && s.Format >= topology.RulePatternFormat && s.Setting("script-keys") == "check"
+}
+
 // served reports whether the rules are enough for an entry's traffic.
-func served(a topology.Affinity, p *topology.Placement) bool {
-	isTransaction := a.Kind == topology.AffinityTransaction || a.Kind == topology.AffinityBatch
+func served(a topology.Affinity, s *topology.State, p *topology.Placement) bool {
+	isTransaction := a.Kind == topology.AffinityTransaction || a.Kind == topology.AffinityBatch || isRelayable(a, s)
 	splits := !slices.ContainsFunc(a.Keys, func(k topology.KeyPrefix) bool {
 		return !p.Splits(k.DB, []byte(strings.TrimSuffix(k.Prefix, topology.Exact)))
 	})
@@ -194,7 +199,7 @@ func Need(state *topology.State, record Record, rule topology.Rule) string {
 	var scripts []string
 	for _, a := range record {
 		// An entry that is wider than the rule still covers the rule's keys.
-		if a.Kind != kindUnchecked && !ignored(a, state) && overlap(a.Keys, own) && !served(a, without) {
+		if a.Kind != kindUnchecked && !ignored(a, state) && overlap(a.Keys, own) && !served(a, state, without) {
 			keys, scripts = append(keys, a.Keys...), joinScripts(scripts, a.Scripts)
 		}
 	}

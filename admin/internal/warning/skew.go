@@ -143,7 +143,7 @@ func (c *collector) ruleRemedy(group int, largest topology.Rule, all Load) Remed
 		remedy = Advise("move the group's other slots away").Run(Cmd("CODIS.REBALANCE", "BY", "memory"))
 	}
 	if largest.Kind == topology.RulePin && largest.ServesTransactions() && c.State.Format >= topology.RuleKindsFormat {
-		remedy = remedy.Or("if the transactions on the rule's keys need no atomicity", affinity.SplitCommand(c.State, largest))
+		remedy = remedy.Or("if the transactions and scripts on the rule's keys need no atomicity", affinity.SplitCommand(c.State, largest))
 	}
 	return remedy.Or("if no application uses the rule's keys together", Cmd("CODIS.COLOCATE", "DEL", largest.Name, "SEPARATE"))
 }

@@ -12,7 +12,7 @@ import (
 // maxSuggestions is the maximum number of co-location suggestions that are shown per warning code.
 const maxSuggestions = 5
 
-const withoutAtomicity = "if no transaction on these keys needs atomicity"
+const withoutAtomicity = "if no transaction or script on these keys needs atomicity"
 
 // suggestions warns about traffic that needs a co-location rule.
 func (c *collector) suggestions() {
@@ -72,7 +72,7 @@ func (c *collector) suggestions() {
 		case len(one.Args) > 1:
 			p.Remedy = Advise("wait for each command's job to finish").Or("if the application needs this", one.Args...)
 		case one.Split != nil:
-			p.Remedy = Advise("change the cluster or the application").Or("if these transactions must be atomic, and their keys fit on one server", one.Args...).
+			p.Remedy = Advise("change the cluster or the application").Or("if these requests must be atomic, and their keys fit on one server", one.Args...).
 				Or(withoutAtomicity, one.Split)
 		default:
 			p.Remedy = Advise("change the cluster or the application").Or("if the application needs this", one.Args...)
@@ -91,6 +91,9 @@ func describeTraffic(traffic []affinity.Traffic) (lines []string) {
 				continue
 			}
 			line := fmt.Sprintf("client %s sends %s", t.Client, t.Commands)
+			if t.Example != "" {
+				line += " (" + t.Example + ")"
+			}
 			if seen[t.Commands] = true; refused {
 				line += ", which is refused"
 			}

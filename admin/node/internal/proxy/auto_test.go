@@ -38,6 +38,12 @@ func newAuto(t *testing.T, nodes, groups int, serverArgs ...string) *auto {
 	return a
 }
 
+// oneSlot makes scripts that only read need rules too.
+func (a *auto) oneSlot() *auto {
+	a.want("CODIS.CONFIG SET transactions one-slot", "OK")
+	return a
+}
+
 // try sends a pipeline, whose commands are separated by semicolons, and returns the last reply or the first error.
 func try(t *testing.T, client *resp.Client, lines string) string {
 	t.Helper()
@@ -74,7 +80,7 @@ func (a *auto) job(line string) int64 { return nodetest.Do(a.t, a.addr, strings.
 func (a *auto) state() *topology.State { return a.Nodes[0].Store().State() }
 
 // stray is the start of a script call that declares one key and reads another, which gets their family a rule.
-const stray = "EVAL return(1+redis.call('exists',ARGV[1])*0) 1 "
+const stray = "EVAL return(1+redis.call('exists',KEYS[1],ARGV[1])*0) 1 "
 
 // wantRules checks the prefixes of the rules, and the exact keys that no prefix covers.
 func (a *auto) wantRules(want string) {
@@ -238,7 +244,7 @@ func TestRehearsalsContinueAfterAStall(t *testing.T) {
 }
 
 func TestQuarantinedWritesAreReported(t *testing.T) {
-	a := newAuto(t, 1, 2)
+	a := newAuto(t, 1, 2).oneSlot()
 	for _, server := range a.servers { // as if a script had stranded one of them
 		server.Do(t, "SET", "n:1", server.Addr)
 	}
@@ -275,7 +281,7 @@ func TestWatchSurvivesItsRule(t *testing.T) {
 
 func TestSlowAutomaticJob(t *testing.T) {
 	resptest.Long(t)
-	a := newAuto(t, 2, 2)
+	a := newAuto(t, 2, 2).oneSlot()
 	a.fill("q:", 200, "v")
 	a.want("EVAL return(#redis.call('keys','early:*')) 1 early:1", "0")
 	resptest.WaitFor(t, "the leader to know the groups' memory, which can take longer than this hold-deadline", func() bool {
@@ -340,7 +346,7 @@ func TestAutomaticRuleOutlastsFailover(t *testing.T) {
 	pair := nodetest.Replicated(t, 1)
 	a := &auto{t: t, Cluster: nodetest.NewCluster(t, 3, []string{resptest.StartRedis(t).Addr}, nodetest.AddrsOf(pair))}
 	a.addr = a.Addr(2)
-	a.want("CODIS.CONFIG SET hold-deadline 1m down-after 500ms")
+	a.want("CODIS.CONFIG SET hold-deadline 1m down-after 500ms transactions one-slot")
 	a.fill("q:", 100, "v")
 	nodetest.WaitText(t, a.addr, "CODIS.GROUPS", "failover yes")
 	resptest.WaitFor(t, "the replica", func() bool { return nodetest.ClientKeys(t, pair[1]) == nodetest.ClientKeys(t, pair[0]) })
@@ -373,7 +379,7 @@ func TestAutomaticRuleOutlastsSwitchover(t *testing.T) {
 // The stalls end late in the measurement of a rule, and after its timeout. The scripts' dry runs use the other server.
 func TestStalledServerDoesNotDecideOnARule(t *testing.T) {
 	resptest.Long(t)
-	a := newAuto(t, 2, 2, "--maxmemory", "40mb")
+	a := newAuto(t, 2, 2, "--maxmemory", "40mb").oneSlot()
 	a.want("CODIS.CONFIG SET colocate-max-share 20", "OK")
 	for i, stall := range []time.Duration{2 * time.Second, 4 * time.Second} {
 		during := func(lines string) string {
@@ -390,7 +396,7 @@ func TestStalledServerDoesNotDecideOnARule(t *testing.T) {
 }
 
 func TestAutomaticRulesAreBounded(t *testing.T) {
-	a := newAuto(t, 1, 2, "--maxmemory", "20mb")
+	a := newAuto(t, 1, 2, "--maxmemory", "20mb").oneSlot()
 	a.want("CODIS.CONFIG SET colocate-max-share 20", "OK")
 	a.fill("big:", 60, strings.Repeat("v", 100_000))
 	a.want("EVAL return(redis.call('keys','big:*')) 1 big:1", "CROSSSLOT", "or run CODIS.COLOCATE ADD big PREFIX big:", "more than 20%", "colocate-max-share")
@@ -418,7 +424,7 @@ func TestKeysWithoutAPrefixBlockNoOthers(t *testing.T) {
 	a.want("CODIS.CONFIG SET colocate-max-rules 4")
 	for i := range 5 {
 		id := fmt.Sprintf("%08x-7d44-4f5a-9c1e-%012x", 0x9e3779b9*uint32(i+1), i)
-		a.want(fmt.Sprintf("MULTI; HINCRBY %s:a a 1; RPUSH %[1]s:b x; EXEC", id), []string{"1 1", "CROSSSLOT"}[i/4])
+		a.want(fmt.Sprintf("MULTI; HINCRBY %s:a a 1; RPUSH %x:b x; EXEC", id, 0x85ebca6b*uint64(i+7)), []string{"1 1", "CROSSSLOT"}[i/4])
 	}
 	a.want("RPUSH work3 x; RPOPLPUSH work3 work4", "x")
 	for i := range 3 {
@@ -428,7 +434,7 @@ func TestKeysWithoutAPrefixBlockNoOthers(t *testing.T) {
 
 func TestOperatorOverridesAutomaticRules(t *testing.T) {
 	resptest.Long(t)
-	a := newAuto(t, 1, 2)
+	a := newAuto(t, 1, 2).oneSlot()
 	a.fill("q:", 100, "v")
 	a.want(stray+"q:1 q:2; "+stray+"r:a:1 r:a:2", "1")
 	nodetest.WaitDone(t, a.addr, a.job("CODIS.COLOCATE ADD wider PREFIX r:"))
@@ -481,7 +487,7 @@ func TestGrowthAppliesRecordedRules(t *testing.T) {
 
 func TestWideAutomaticRuleIsReported(t *testing.T) {
 	resptest.Long(t)
-	a := newAuto(t, 1, 2)
+	a := newAuto(t, 1, 2).oneSlot()
 	a.want(stray+"q:1 q:2", "1")
 	a.fill("q:", 12_000, "v")
 	a.fill("other:", 1000, "v")

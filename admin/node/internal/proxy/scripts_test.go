@@ -57,7 +57,7 @@ func TestIdleWorkerGetsItsFirstJob(t *testing.T) {
 func TestReplacedFunctionIsCheckedOnEveryNode(t *testing.T) {
 	resptest.Race(t)
 	resptest.Needs(t, 7, 0)
-	a := newAuto(t, 2, 2)
+	a := newAuto(t, 2, 2).oneSlot()
 	near, far := nodetest.KeyOf(t, a.Cluster, 1), nodetest.KeyOf(t, a.Cluster, 2)
 	a.want("CODIS.CONFIG SET colocate suggest; MSET " + near + " near " + far + " far")
 	load := func(key string) {

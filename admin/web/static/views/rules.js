@@ -41,7 +41,7 @@ export function rulesCard(epoch) {
       { label: "Database", cell: (r) => String(r.db ?? "all") },
       { label: "Prefixes", wide: true, cell: (r) => (r.prefixes.length > 0 ? h("code", {}, r.prefixes.join(" ")) : "all keys") },
       { label: "Added by", wide: true, cell: (r) => (r.automatic ? `automatic: ${[r.command, r.client].filter(Boolean).join(" from ")}` : "an operator") },
-      { label: "Slot", numeric: true, cell: (r) => ({ object: `by ID before ${r.separator}`, split: "split" })[r.kind] ?? String(r.slot) },
+      { label: "Slot", numeric: true, cell: (r) => ({ object: r.separator ? `by ID before ${r.separator}` : "by ID", split: "split" })[r.kind] ?? String(r.slot) },
       { label: "Group", cell: (r) => groupChip(r.group) },
       { label: "Keys", numeric: true, cell: (r) => count(r.keys) },
       { label: "Memory", numeric: true, cell: (r) => bytes(r.bytes) },
