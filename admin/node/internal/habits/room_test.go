@@ -17,7 +17,7 @@ const indexPost = "MULTI; ZADD idx:word:# 1 @; SADD idx:doc:@ #; EXEC"
 
 // fillIndex writes the records, and an index of the same size whose words are much larger than its documents.
 func (c *cluster) fillIndex() *cluster {
-	c.compare("SADD idx:doc:1# a", 0, records)
+	c.compare("SADD idx:doc:1# a", 0, records/2)
 	c.compare("ZADD idx:word:9000# 1 "+strings.Repeat("w", 50_000), 0, 250)
 	c.fill()
 	resptest.WaitFor(c.t, "the probes", func() bool {
@@ -25,7 +25,7 @@ func (c *cluster) fillIndex() *cluster {
 		for _, h := range c.Nodes[0].Prober().Snapshot() {
 			keys += h.Keys
 		}
-		return keys >= 2*records
+		return keys >= records+records/2
 	})
 	return c
 }
@@ -46,7 +46,7 @@ func TestUnevenRuleGoesToTheGroupWithTheMostRoom(t *testing.T) {
 			if at < 0 || memory != "0" && s.Slots[s.Rules[at].Slot].Group != 2 {
 				t.Fatalf("got the rules %+v", s.Rules)
 			}
-			nodetest.AwaitWarning(t, c.addr, "colocation-skew", s.Rules[at].Name)
+			nodetest.AwaitWarning(t, c.addr, "colocation-skew", s.Rules[at].Name, "larger than the average")
 		})
 	}
 }
