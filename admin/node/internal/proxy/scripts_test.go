@@ -61,7 +61,7 @@ func TestReplacedFunctionIsCheckedOnEveryNode(t *testing.T) {
 	near, far := nodetest.KeyOf(t, a.Cluster, 1), nodetest.KeyOf(t, a.Cluster, 2)
 	a.want("CODIS.CONFIG SET colocate suggest; MSET " + near + " near " + far + " far")
 	load := func(key string) {
-		nodetest.Do(t, a.Addr(0), "FUNCTION", "LOAD", "REPLACE", "#!lua name=lib\nredis.register_function('f', function(keys) return redis.pcall('get', "+key+") end)")
+		nodetest.Do(t, a.Addr(0), "FUNCTION", "LOAD", "REPLACE", "#!lua name=lib\nredis.register_function('f', function(keys) return redis.pcall('mget', keys[1], "+key+")[2] end)")
 	}
 	load("keys[1]")
 	var callers sync.WaitGroup
