@@ -12,8 +12,15 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// indexPost adds a post to a search index, as NodeBB does.
-const indexPost = "MULTI; ZADD idx:word:# 1 @; SADD idx:doc:@ #; EXEC"
+// indexPosts returns a habit that adds n posts to a search index, as NodeBB does. A word says nothing about its post's number.
+func indexPosts(n int) string {
+	var posts []string
+	for i := range n {
+		word := fmt.Sprintf("%c%c%c", 'a'+i%26, 'a'+i*7%23, 'a'+i*5%19)
+		posts = append(posts, fmt.Sprintf("MULTI; ZADD idx:word:%s 1 %d; SADD idx:doc:%[2]d %[1]s; EXEC", word, i))
+	}
+	return strings.Join(posts, "; ")
+}
 
 // fillIndex writes the records, and an index of the same size whose words are much larger than its documents.
 func (c *cluster) fillIndex() *cluster {
@@ -39,7 +46,7 @@ func TestUnevenRuleGoesToTheGroupWithTheMostRoom(t *testing.T) {
 			if memory != "0" {
 				c.servers[1].Do(t, "CONFIG", "SET", "maxmemory", "2gb")
 			}
-			c.fillIndex().compare(indexPost, 0, 300)
+			c.fillIndex().compare(indexPosts(300), 0, 1)
 			c.awaitJobs()
 			s := c.state()
 			at := slices.IndexFunc(s.Rules, func(r topology.Rule) bool { return r.Kind == topology.RulePin })
@@ -61,7 +68,7 @@ func TestRefusedRuleHasOneSize(t *testing.T) {
 				nodetest.Do(t, c.addr, "CODIS.CONFIG", "SET", "colocate-max-share", "20")
 			}
 			size := func() string {
-				refusal := c.refusal(indexPost, 0, 20)
+				refusal := c.refusal(indexPosts(20), 0, 1)
 				if nodetest.WantText(t, refusal, "CROSSSLOT", "colocate-max-share"); strings.Contains(refusal, "half of its memory") != (memory == "30mb") {
 					t.Fatal(refusal)
 				}
