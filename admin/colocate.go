@@ -137,7 +137,7 @@ type RuleAdd struct {
 	DB   *Database `syntax:"[DB n]" json:"db" doc:"Match only this database; without a prefix, all of its keys"`
 	// Separator and Split must precede Prefixes: after PREFIX, an earlier version would parse their keywords as further prefixes.
 	Separator string   `syntax:"[SEPARATOR c]" json:"separator" doc:"Keep together only the keys of each object: those with the same ID between the prefix and this character"`
-	Split     bool     `syntax:"[SPLIT]" json:"split" doc:"Leave the keys sharded, and run transactions on them once per group, without atomicity; deletes their automatic rules"`
+	Split     bool     `syntax:"[SPLIT]" json:"split" doc:"Leave the keys sharded, and run transactions and scripts on them once per group, without atomicity; deletes their automatic rules"`
 	Prefixes  Prefixes `syntax:"[PREFIX p ...]" json:"prefixes" doc:"Match keys that start with this literal text; may be repeated"`
 	Group     GroupID  `syntax:"[GROUP gid]" json:"group" doc:"Put the keys in this group; the default is the one with most of them, if it has room"`
 	Replace   bool     `syntax:"[REPLACE]" json:"replace" doc:"Replace the rules that have this name or some of these keys; the new rule must match all their keys"`

@@ -212,7 +212,7 @@ var definitions = []Setting{
 		Help: "maximum commands between MULTI and EXEC; a larger transaction is discarded"},
 	{Name: "transactions", Since: 5, Kind: KindChoice, Default: "batch", FormerDefault: "one-slot", Choices: []string{"one-slot", "split", "batch"},
 		Help: "which transactions that span slots run as one transaction per group, without atomicity: none (one-slot), all (split), " +
-			"or those that only read or only write cache entries (batch); an upgraded cluster starts with one-slot"},
+			"or those that only read or only write cache entries (batch); with one-slot, scripts and renames do not run across groups either; an upgraded cluster starts with one-slot"},
 	{Name: "user-max-connections", Since: 9, Kind: KindText, PerUser: true,
 		Help: "maximum connections of each listed user per node, as in batch=20,default=500; a further one waits up to 10 seconds, and is then closed"},
 	{Name: "user-max-requests", Since: 9, Kind: KindText, PerUser: true,

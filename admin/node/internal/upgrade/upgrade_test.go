@@ -74,13 +74,14 @@ var (
 		newer:  [][]string{{"CODIS.CONFIG", "SET", "transactions", "batch"}, {"CODIS.COLOCATE", "ADD", "users", "PREFIX", "user:", "SEPARATOR", ":"}},
 		stored: []string{" running 64 ", " paused 4 ", " running 8 ", `"busy-after": "20s"`, "~shop:*", "bull:", `"journal-max-age": "12h"`},
 	}
-	format9 = &release{commit: "32ab132", format: 9, stored: append([]string{`"split"`, "cache:"}, format8.stored...)}
+	format9  = &release{commit: "32ab132", format: 9, stored: append([]string{`"split"`, "cache:"}, format8.stored...)}
+	format10 = &release{commit: "cbe1c9e", format: 10, stored: append([]string{`"colocate-max-rules": "77"`}, format9.stored...)}
 )
 
 // forEachRelease runs a parallel subtest for each release.
 func forEachRelease(t *testing.T, test func(*testing.T, *release)) {
 	t.Parallel()
-	for _, r := range []*release{format4, format5, format6, format7, format8, format9} {
+	for _, r := range []*release{format4, format5, format6, format7, format8, format9, format10} {
 		t.Run(r.commit, func(t *testing.T) {
 			t.Parallel()
 			test(t, r)
@@ -174,6 +175,42 @@ func testUpgradeOfReleasedData(t *testing.T, r *release) {
 
 // keptSettings are the settings that an upgrade adds, because new clusters have other defaults.
 var keptSettings = map[string]string{"colocate": "suggest", "transactions": "one-slot", "script-keys": "warn"}
+
+// TestUpgradeKeepsAutomaticRules lets version 1.1.0 add a rule of each kind. The upgrade moves no key.
+func TestUpgradeKeepsAutomaticRules(t *testing.T) {
+	resptest.Long(t)
+	t.Parallel()
+	nodes := nodetest.StartProcessesOf(t, format10.binary(t))
+	addr, lookup := nodes[0].Addr, []string{"CODIS.SLOT"}
+	nodetest.RelaxTimeouts(t, addr)
+	for i := range 4 {
+		for _, names := range []string{"jobs active", "user:# user:#:cart", "page:# tags:#", "s:# s:9#"} {
+			keys := strings.Fields(strings.ReplaceAll(names, "#", fmt.Sprint(i)))
+			nodetest.Do(t, addr, "MSETNX", keys[0], "1", keys[1], "1")
+			lookup = append(lookup, keys[0], keys[1], "x{"+keys[0]+"}", keys[1]+":more")
+		}
+	}
+	nodetest.WaitFor(t, "the rule jobs", func() error {
+		if list := nodetest.Flat(nodetest.Do(t, addr, "CODIS.COLOCATE", "LIST")); strings.Contains(list, "adding") {
+			return fmt.Errorf("got rules %s", list)
+		}
+		return nil
+	})
+	want := nodetest.Flat(nodetest.Do(t, addr, lookup...))
+	for _, p := range nodes {
+		upgrade(t, p)
+	}
+	waitNewestFormat(t, addr)
+	if got := nodetest.Flat(nodetest.Do(t, addr, lookup...)); got != want {
+		t.Errorf("got the slots %s, want %s", got, want)
+	}
+	// A key that an exact rule of that version has separated from its hash tag is joined when a request needs that.
+	for _, name := range []string{"jobs", "active"} {
+		nodetest.Do(t, addr, "SET", "x{"+name+"}", "7")
+		nodetest.Do(t, addr, "RENAME", "x{"+name+"}", name)
+	}
+	nodetest.WaitText(t, addr, "EVAL return(redis.call('incr',KEYS[1])+redis.call('incr',KEYS[2])) 2 jobs active", "16")
+}
 
 // TestManagedUpgrade upgrades a managed cluster without restarting its servers. Their directories then survive a power cut,
 // after which one machine has a new address. Finally the cluster moves to a second site.
