@@ -19,7 +19,7 @@ func ofFormat(f topology.Format) func(*Config) {
 
 // newest returns a command that needs the newest format.
 func newest() topology.Body {
-	return topology.RulesImport{Rules: []topology.Rule{{Name: "r", Kind: topology.RuleObject, Prefixes: []string{"tags:"}, Separator: ":", Base: "user:"}}}
+	return topology.RulesImport{Rules: []topology.Rule{{Name: "r", DB: new(0), Kind: topology.RuleObject, Prefixes: []string{"{id}:tags"}, Base: "{id}"}}}
 }
 
 // refusalOf proposes, through n, a command that needs the newest format, and returns the text of the expected UPGRADE error.
