@@ -2,4 +2,5 @@
 declare module "bull";
 declare module "bullmq";
 declare module "ioredis";
+declare module "mqtt";
 declare module "redis";

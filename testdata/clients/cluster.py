@@ -1,5 +1,6 @@
 """A cluster in use (testdata/lab/inuse), and the operator's actions on it."""
 
+import collections
 import json
 import os
 import shlex
@@ -19,12 +20,20 @@ def wait_for(what, condition, seconds=90):
         time.sleep(0.2)
 
 
-def call(addr, *args):
+def cli(addr, *args, commands=None):
     host, port = addr.split(":")
-    command = ["redis-cli", "-2", "--json", "-h", host, "-p", port, *map(str, args)]
-    reply = subprocess.check_output(command, text=True)
+    return subprocess.check_output(["redis-cli", "-h", host, "-p", port, *map(str, args)], input=commands, text=True)
+
+
+def call(addr, *args):
+    reply = cli(addr, "-2", "--json", *args)
     assert not reply.startswith("error"), f"{args}: {reply}"
     return reply if args[0] == "INFO" else json.loads(reply)
+
+
+def scan(addr, pattern):
+    """Returns the matching keys, quoted as redis-cli reads them."""
+    return set(cli(addr, "--no-raw", "--scan", "--pattern", pattern).splitlines())
 
 
 def fields(row):
@@ -54,6 +63,16 @@ class Cluster:
 
     def rules(self):
         return json.loads(call(self.addr, "CODIS.JSON", "CODIS.COLOCATE", "LIST"))
+
+    def rule_jobs(self):
+        """Returns the IDs of the jobs that added or changed rules."""
+        return {job["id"] for job in map(fields, call(self.addr, "CODIS.JOBS")) if job["kind"] == "colocate"}
+
+    def spread(self, pattern):
+        """Returns the number of matching keys in each group that has any."""
+        lookups = "".join(f"CODIS.COLOCATE LOOKUP 0 {key}\n" for key in scan(self.addr, pattern))
+        replies = cli(self.addr, "-2", "--json", commands=lookups).splitlines()
+        return list(collections.Counter(json.loads(reply)[0][1] for reply in replies).values())
 
     def groups(self):
         return {group["id"]: group for group in map(fields, call(self.addr, "CODIS.GROUPS"))}

@@ -13,6 +13,19 @@ conda() {
 	ln -sf "$runtime.env/bin/python" "$dir/$runtime"
 }
 
+# maven GROUP:ARTIFACT:VERSION...: copies these libraries and their dependencies into DIR/RUNTIME.
+maven() {
+	local pom=$dir/$runtime.xml
+	{
+		echo '<project><modelVersion>4.0.0</modelVersion><groupId>codis</groupId><artifactId>clients</artifactId><version>1</version><dependencies>'
+		printf '%s\n' "$@" org.slf4j:slf4j-simple:2.0.17 |
+			sed -E 's|(.*):(.*):(.*)|<dependency><groupId>\1</groupId><artifactId>\2</artifactId><version>\3</version></dependency>|'
+		echo '</dependencies></project>'
+	} >"$pom"
+	mvn -q -B -f "$pom" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies "-DoutputDirectory=$dir/$runtime.part"
+	mv "$dir/$runtime.part" "$dir/$runtime"
+}
+
 debian() {
 	[ ! -f "$root/complete" ] || return 0
 	../servers.sh "$dir" libraries
@@ -33,6 +46,18 @@ wrap() {
 case "$runtime" in
 python) conda redis-py celery django ;;
 python-arq) conda arq ;; # needs an older redis-py
+python-cacheops)
+	conda pip
+	"$dir/$runtime" -m pip install -q --no-warn-script-location --root-user-action ignore django-cacheops==7.2 || { rm "$dir/$runtime" && exit 1; }
+	;;
+java-redisson3) maven org.redisson:redisson:3.52.0 ;;
+java-redisson4) maven org.redisson:redisson:4.8.0 ;;
+java-spring)
+	maven org.springframework.{session:spring-session-data-redis:4.2.0,data:spring-data-redis:4.2.0} org.springframework:spring-web:7.1.0 \
+		io.lettuce:lettuce-core:7.9.0.RELEASE jakarta.servlet:jakarta.servlet-api:6.1.0
+	;;
+centrifugo) GOBIN=$dir go install github.com/centrifugal/centrifugo/v6@v6.9.1 ;;
+rspamd) ../tools.sh "$dir" rspamd ;;
 python-rq)
 	debian
 	wrap "$root/usr/bin/python3"

@@ -12,11 +12,13 @@ import subprocess
 import sys
 import time
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
 from application import Application
-from cluster import Cluster, wait_for
+from cluster import Cluster, scan, wait_for
+from comparison import Comparison
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -40,12 +42,25 @@ APPLICATIONS = {
 # These run for SECONDS_EACH, check their own results, and need no rule.
 DRIVERS = {
     "redis-py": ("python", "redis-py.py"),
-    "spring-session": ("python", "spring-session.py"),
     "ioredis": ("node", "ioredis.mjs"),
     "node-redis": ("node", "node-redis.mjs"),
     "socketio": ("node", "socketio.mjs"),
     "go-redis": ("go", "go-redis"),
     "hiredis": ("cc", "hiredis.c"),
+}
+# These are compared with a plain server. Name: runtime, program, patterns of keys that must stay sharded, arguments.
+UUID = "????????-????-????-????-????????????"
+SESSIONS = f"spring:session:sessions:{UUID}"
+SCENARIOS = {
+    "redisson-3": ("java-redisson3", "scenarios/RedissonLocks.java", [UUID, "user:*:lock"]),
+    "redisson-4": ("java-redisson4", "scenarios/RedissonLocks.java", [UUID, "user:*:lock"]),
+    "spring-session": ("java-spring", "scenarios/SpringSession.java", [SESSIONS]),
+    "spring-session/indexed": ("java-spring", "scenarios/SpringSession.java", [SESSIONS], "indexed"),
+    "spring-data-redis": ("java-spring", "scenarios/SpringData.java", ["*user:*:cart"]),
+    "django-cacheops": ("python-cacheops", "scenarios/cacheops_app.py", []),
+    "rspamd": ("rspamd", "scenarios/rspamd_app.py", ["RL*"]),
+    "centrifugo": ("centrifugo", "scenarios/centrifugo_app.py", ["centrifugo.stream.room:*"]),
+    "aedes": ("node", "scenarios/aedes.mjs", ["client:*"]),
 }
 
 
@@ -61,6 +76,13 @@ def prepare(runtime, program):
             subprocess.run(["cc", "-o", binary, source, "-lhiredis"], check=True)
         case "node":
             return ["node", shutil.copy(source, CACHE)]  # next to node_modules
+        case "centrifugo" | "rspamd":  # a server that the program starts
+            return [sys.executable, "-B", source]
+        case _ if source.suffix == ".java":
+            classes = CACHE / runtime
+            path = ["-cp", f"{classes}:{classes}/*"]
+            subprocess.run(["javac", "-Xlint:all", "-Werror", *path, "-d", classes, source], check=True)
+            return ["java", "-enableassertions", *path, source.stem]
         case _:
             return [CACHE / runtime, source]
     return [binary]
@@ -118,6 +140,33 @@ def test_driver(cluster, command):
     return report
 
 
+def test_scenario(cluster, command, sharded, *args):
+    with closing(Comparison([*command, *args], cluster.addr)) as both, ThreadPoolExecutor() as operator:
+        both.run(500)
+        rules, jobs = len(cluster.rules()), cluster.rule_jobs()
+        assert rules <= 20 and len(jobs) <= 20, f"500 IDs needed {rules} rules and {len(jobs)} jobs"
+        for action in cluster.grow, cluster.switch_over:
+            running = operator.submit(action)
+            while not running.done():
+                both.run(1)
+                time.sleep(0.01)  # limits the data on a fast machine
+            running.result()
+        # A crash may fail or lose the requests in flight, so only the program's background work runs through it.
+        time.sleep(1)  # lets the replicas catch up
+        cluster.fail_over()
+        time.sleep(3)  # a failover disconnects subscribers, and they reconnect in the background
+        both.run(max(500, 3000 - both.ids))
+        for pattern in sharded:
+            counts, want = cluster.spread(pattern), len(scan(both.plain_addr, pattern))
+            assert sum(counts) == want > 0, f"{pattern} matches {counts} keys, but {want} on the plain server"
+            assert max(counts) < want / 2, f"{pattern} is not sharded: the groups have {counts} keys"
+        both.finish()
+    print("    rules:", check_rules(cluster))
+    assert len(cluster.rules()) <= rules, f"{rules} rules grew to {len(cluster.rules())}"
+    assert not (more := cluster.rule_jobs() - jobs), f"later IDs needed {len(more)} more jobs"
+    return f"version {both.version}, the same results for {both.ids} IDs, with {rules} rules and {len(jobs)} jobs"
+
+
 def test_balancer(command):
     subprocess.run([ROOT / "testdata/install.sh", "haproxy"], check=True)
     node = prepare("node", "balancer/node-client.mjs")
@@ -137,10 +186,11 @@ def main():
     tests = {name: (test_application, *row) for name, row in APPLICATIONS.items()}
     tests |= {f"{name}/growing": (test_growing, *row) for name, row in APPLICATIONS.items()}
     tests |= {name: (test_driver, *row) for name, row in DRIVERS.items()}
+    tests |= {name: (test_scenario, *row) for name, row in SCENARIOS.items()}
     tests["balancer"] = (test_balancer, "go", "balancer")
     if unknown := set(sys.argv[1:]) - set(tests):
         return f"unknown test {', '.join(unknown)}; choose from {', '.join(tests)}"
-    os.environ["PYTHONUNBUFFERED"] = "1"
+    os.environ.update(PYTHONUNBUFFERED="1", CACHE=str(CACHE))
     serve = prepare("go", "../lab/inuse/serve")[0]
     failed = []
     for name in sys.argv[1:] or tests:
