@@ -91,7 +91,8 @@ def prepare(runtime, program):
 def describe(rule):
     if rule["kind"] == "exact":
         return "exact keys"
-    return " ".join(prefix + ("ID" if rule["kind"] == "object" else "") for prefix in rule["prefixes"])
+    suffix = "ID" if rule["kind"] == "object" else ""
+    return " ".join(prefix if "{id}" in prefix else prefix + suffix for prefix in rule["prefixes"])
 
 
 def check_rules(cluster):
