@@ -9,6 +9,8 @@ import queue
 import subprocess
 import tempfile
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -74,6 +76,15 @@ class Comparison:
                 print(self.ids, file=program.process.stdin)
             assert self.compare(f"ID {self.ids}") is not None, "the programs exited early"
             self.ids += 1
+
+    def run_during(self, action):
+        """Runs both programs until an operator's action has finished."""
+        with ThreadPoolExecutor() as operator:
+            running = operator.submit(action)
+            while not running.done():
+                self.run(1)
+                time.sleep(0.01)  # limits the data on a fast machine
+            running.result()
 
     def finish(self):
         for program in self.plain, self.codis:

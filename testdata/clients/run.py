@@ -12,7 +12,6 @@ import subprocess
 import sys
 import time
 import traceback
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -104,6 +103,13 @@ def check_rules(cluster):
     return " | ".join(sorted(set(map(describe, rules))))
 
 
+def check_sharded(cluster, plain_addr, patterns):
+    for pattern in patterns:
+        counts, want = cluster.spread(pattern), len(scan(plain_addr, pattern))
+        assert sum(counts) == want > 0, f"{pattern} matches {counts} keys, but {want} on the plain server"
+        assert max(counts) < want / 2, f"{pattern} is not sharded: the groups have {counts} keys"
+
+
 def test_application(cluster, command, workers):
     with closing(Application(command, workers)) as app:
         app.complete()
@@ -142,30 +148,35 @@ def test_driver(cluster, command):
 
 
 def test_scenario(cluster, command, sharded, *args):
-    with closing(Comparison([*command, *args], cluster.addr)) as both, ThreadPoolExecutor() as operator:
+    with closing(Comparison([*command, *args], cluster.addr)) as both:
         both.run(500)
         rules, jobs = len(cluster.rules()), cluster.rule_jobs()
         assert rules <= 20 and len(jobs) <= 20, f"500 IDs needed {rules} rules and {len(jobs)} jobs"
-        for action in cluster.grow, cluster.switch_over:
-            running = operator.submit(action)
-            while not running.done():
-                both.run(1)
-                time.sleep(0.01)  # limits the data on a fast machine
-            running.result()
+        both.run_during(cluster.grow)
+        both.run_during(cluster.switch_over)
         # A crash may fail or lose the requests in flight, so only the program's background work runs through it.
         time.sleep(1)  # lets the replicas catch up
         cluster.fail_over()
         time.sleep(3)  # a failover disconnects subscribers, and they reconnect in the background
         both.run(max(500, 3000 - both.ids))
-        for pattern in sharded:
-            counts, want = cluster.spread(pattern), len(scan(both.plain_addr, pattern))
-            assert sum(counts) == want > 0, f"{pattern} matches {counts} keys, but {want} on the plain server"
-            assert max(counts) < want / 2, f"{pattern} is not sharded: the groups have {counts} keys"
+        check_sharded(cluster, both.plain_addr, sharded)
         both.finish()
     print("    rules:", check_rules(cluster))
     assert len(cluster.rules()) <= rules, f"{rules} rules grew to {len(cluster.rules())}"
     assert not (more := cluster.rule_jobs() - jobs), f"later IDs needed {len(more)} more jobs"
     return f"version {both.version}, the same results for {both.ids} IDs, with {rules} rules and {len(jobs)} jobs"
+
+
+def test_scenario_growing(cluster, command, sharded, *args):
+    cluster.apply("CODIS.MIGRATE 0 1023 1")
+    with closing(Comparison([*command, *args], cluster.addr)) as both:
+        both.run(500)
+        both.run_during(cluster.grow)
+        both.run(200)
+        check_sharded(cluster, both.plain_addr, sharded)
+        both.finish()
+    print("    rules:", check_rules(cluster))
+    return f"the same results for {both.ids} IDs"
 
 
 def test_balancer(command):
@@ -188,6 +199,7 @@ def main():
     tests |= {f"{name}/growing": (test_growing, *row) for name, row in APPLICATIONS.items()}
     tests |= {name: (test_driver, *row) for name, row in DRIVERS.items()}
     tests |= {name: (test_scenario, *row) for name, row in SCENARIOS.items()}
+    tests |= {f"{name}/growing": (test_scenario_growing, *row) for name, row in SCENARIOS.items()}
     tests["balancer"] = (test_balancer, "go", "balancer")
     if unknown := set(sys.argv[1:]) - set(tests):
         return f"unknown test {', '.join(unknown)}; choose from {', '.join(tests)}"
@@ -203,7 +215,7 @@ def main():
                 print("    ok:", test(command))
                 continue
             # A growing cluster starts with all its data on one group. A failover may lose writes of the background load.
-            flags = ["-maxmemory", str(96 << 20), "-fill", "16"] if test is test_growing else ["-check=false"]
+            flags = ["-maxmemory", str(96 << 20), "-fill", "16"] if name.endswith("/growing") else ["-check=false"]
             with closing(Cluster(serve, CODIS, *flags)) as cluster:
                 os.environ["ADDR"] = cluster.addr
                 print("    ok:", test(cluster, command, *options))
