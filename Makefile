@@ -109,7 +109,7 @@ bench-migrate: build deps ## Benchmark slot migration against a MIGRATE loop and
 	go run ./testdata/benchmigrate --codis bin/codis --valkey bin/servers/valkey-9/redis-server $(ARGS)
 	test -z "$(SCALE)" || go run ./testdata/benchmigrate --codis bin/codis --valkey bin/servers/valkey-9/redis-server --scale $(SCALE) $(ARGS)
 
-clients: build deps ## Test client libraries during migrations, a failover, and failures behind HAProxy (needs npm and micromamba): ONLY="celery ioredis"
+clients: build deps ## Test client libraries during migrations, a failover, and failures behind HAProxy (needs npm, micromamba, a JDK and Maven): ONLY="celery ioredis"
 	python3 -uB testdata/clients/run.py $(ONLY)
 
 chaos: build deps newer-server ## Inject faults under a recorded load: ARGS="-scenario outage -seeds 20", ARGS="-duration 10m -seed 7 -v"

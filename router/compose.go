@@ -105,7 +105,8 @@ func (t *txState) placeComposed(r *affinity.Request) (int, error) {
 
 // awaitComposed reports whether those commands have their replies. If not, the caller must stop and return taken as its result.
 func (t *txState) awaitComposed(s *session, exec *command.Command) (ready, taken bool) {
-	for i := range t.open.commands {
+	for ; t.open.composed < len(t.open.commands); t.open.composed++ {
+		i := t.open.composed
 		queued := &t.open.commands[i]
 		if queued.slot != noSlot || queued.rewrite != nil || queued.denied != nil || !t.open.request(i).Spreads() {
 			continue

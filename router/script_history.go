@@ -44,6 +44,8 @@ type knownScript struct {
 	calls, wrapped int
 	// cached is set once the servers keep its wrapper.
 	cached bool
+	// needsOneServer is set once a call has failed halfway across groups.
+	needsOneServer bool
 }
 
 type historyKey struct {

@@ -52,7 +52,7 @@ func (c *scriptCall) access() scripts.Access {
 func (c *scriptCall) mayRelay() bool {
 	t := c.g.l.table
 	switch {
-	case c.s.txn.active(), c.s.hasDone(relayStep), c.script.Text == nil, c.script.Compiled == scripts.Unwrappable,
+	case c.s.txn.active(), c.s.hasDone(relayStep), c.script.Text == nil, c.script.Compiled == scripts.Unwrappable, c.script.needsOneServer,
 		c.function != nil && c.script.Code.Stateful, len(c.Keys) > scripts.MaxRelayedKeys:
 		return false
 	case !c.entry.ChangesData && t.Limits.SplitBatches:
@@ -203,11 +203,14 @@ func (r *relayedCall) apply(c *scriptCall, w *scripts.Wrapper, reply []byte) {
 func (r *relayedCall) list(listing *scripts.Listing) {
 	l, reader := r.call.g.l, r.call.s.keyReader(r.call.DB)
 	l.r.spawn(func(ctx context.Context) {
-		keys := map[string]bool{}
+		keys, options := map[string]bool{}, []string{"TYPE", listing.Type}
+		if listing.Type == "" {
+			options = nil
+		}
 		err := reader.Walk(ctx, listing.Pattern, func(key string) bool {
 			keys[key] = true
 			return len(keys) <= scripts.MaxRelayedKeys
-		})
+		}, options...)
 		all := slices.Collect(maps.Keys(keys))
 		l.post(func() {
 			if err != nil {
@@ -237,12 +240,14 @@ func (r *relayedCall) retry(slot int, failure []byte) {
 	time.AfterFunc(r.delay, func() { l.post(func() { r.pass(false) }) })
 }
 
-// abandon ends a call that cannot continue across groups. If it has had no effect, it is dispatched again to get a rule.
+// abandon ends a call that cannot continue across groups. If it has had no effect, it is dispatched again to get a rule. Otherwise
+// the next call gets one.
 func (r *relayedCall) abandon(reason error) {
 	if !r.Wrote && !errors.Is(reason, scripts.ErrDiverged) {
 		r.call.s.redo(r.q, resp.AppendCommand(nil, r.call.Args...), relayStep)
 		return
 	}
+	r.call.script.needsOneServer = true
 	r.fail(resp.AppendError(nil, "CROSSSLOT the script cannot run across groups, because "+reason.Error()+": use a common hash tag"))
 }
 

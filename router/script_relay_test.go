@@ -1,7 +1,9 @@
 package router
 
 import (
+	"context"
 	"fmt"
+	"iter"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -94,6 +96,20 @@ func TestLocksAreRenewedAcrossGroups(t *testing.T) {
 	}
 }
 
+// Redisson sends EVALSHA before it loads the script.
+func TestRenewalDoesNotKeepOneGroupFromGrowing(t *testing.T) {
+	t.Parallel()
+	r, _ := newCluster(t, 1, Config{Loops: 1, AskNodes: func(context.Context, ...string) iter.Seq[[]byte] { return slices.Values([][]byte{}) }})
+	w := dialWire(t, r)
+	call := []string{"EVALSHA", scripts.SHA([]byte(renewLocks)), "2", "lock:1", "other:2", "1000", "me", "me"}
+	w.wantPrefix("-NOSCRIPT", call...)
+	w.do("SCRIPT", "LOAD", renewLocks)
+	w.wantReply("*2\r\n:0\r\n:0\r\n", call...)
+	if got := r.Affinities(t.Context()); len(got) > 0 {
+		t.Errorf("recorded %v", got)
+	}
+}
+
 func TestOnlyHarmlessScriptsAreRelayed(t *testing.T) {
 	c := newRelayed(t)
 	keys := []string{"3", resptest.Tag(0), resptest.Tag(500), resptest.Tag(1000)}
@@ -146,8 +162,9 @@ func TestReadingScriptNeedsNoRule(t *testing.T) {
 	resptest.EveryServer(t)
 	c := newRelayed(t)
 	const measure = `local page, total = redis.call("SCAN", ARGV[1], "COUNT", ARGV[2]), 0
-for _, key in ipairs(page[2]) do total = total + redis.call("STRLEN", key) end
-return {page[1], #page[2], total, redis.call('dbsize'), #redis.call('keys', 'k1*'), redis.call('randomkey') and 1}`
+for _, key in ipairs(page[2]) do total = total + redis.call("EXISTS", key) end
+return {page[1], #page[2], total, redis.call('dbsize'), #redis.call('keys', 'k1*'),
+  #redis.call('scan', 0, 'match', 'k2*', 'count', 10000, 'type', 'set')[2], redis.call('randomkey') and 1}`
 	for _, n := range []int{0, 3000} {
 		mset := []string{"MSET", "k", "v"}
 		for i := range n {
@@ -155,11 +172,32 @@ return {page[1], #page[2], total, redis.call('dbsize'), #redis.call('keys', 'k1*
 		}
 		c.same("EVAL", measure, "0", "0", "10000")
 		c.same(mset...)
+		c.same("SADD", "k2set", "1")
 		c.same("EVAL", measure, "0", "0", "10000")
 	}
 	if got := c.r.Affinities(t.Context()); len(got) > 0 {
 		t.Errorf("recorded %v", got)
 	}
+}
+
+func TestSplitScriptGetsRandomNumbersOnce(t *testing.T) {
+	resptest.EveryServer(t)
+	c := newRelayed(t)
+	setRules(c.r, topology.Rule{Name: "all", DB: new(0), Kind: topology.RuleSplit})
+	keys := []string{resptest.Tag(0), resptest.Tag(500), resptest.Tag(1000)}
+	const script = "local r = {} for i, k in ipairs(KEYS) do r[i] = '' .. math.random(1e9) redis.call('set', k, r[i]) end return r"
+	for range 3 {
+		c.routed.wantReply(c.routed.do(append([]string{"EVAL", script, "3"}, keys...)...), append([]string{"MGET"}, keys...)...)
+	}
+}
+
+func TestScriptFailsHalfwayOnlyOnce(t *testing.T) {
+	c := newRelayed(t)
+	setRules(c.r, topology.Rule{Name: "all", DB: new(0), Kind: topology.RuleSplit})
+	call := []string{"EVAL", "redis.call('incr', KEYS[1]) redis.call('rename', KEYS[1], KEYS[2])", "2", resptest.Tag(0), resptest.Tag(1000)}
+	c.routed.wantPart("earlier writes remain", call[0], call[1:]...)
+	c.routed.wantPrefix("-CROSSSLOT", call...)
+	c.routed.wantReply(bulk("1"), "GET", call[3])
 }
 
 func TestSplitScriptHasALimit(t *testing.T) {
@@ -232,6 +270,7 @@ func TestUnusedEntriesOfKeysNeedNoRule(t *testing.T) {
 		{"local key, name = unpack(KEYS) return redis.call('append', key, name)", "name:#", "ann#"},
 		{"for i = 1, #KEYS, 2 do redis.call('incrby', KEYS[i], KEYS[i + 1]) end", "sum:#", "1#"},
 		{"return redis.call('incr', 'user:' .. KEYS[1])", "#"},
+		{"redis.call('incr', KEYS[1] .. KEYS[2]) return redis.call('expire', KEYS[1] .. KEYS[2], 500)", "views:", "#"},
 		{"if KEYS[3] ~= KEYS[1] and redis.call('exists', KEYS[3]) == 0 then return end return redis.call('incr', KEYS[2])", "", "q:#", ""},
 		{"return redis.call('incr', KEYS[1] .. 'conj:' .. ARGV[1])", ""},
 	} {

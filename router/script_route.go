@@ -52,7 +52,7 @@ func (g *scriptGuard) lookUp(s *session, r *affinity.Request) (_ *scriptCall, ta
 	switch missing, ready := c.findCode(&now); {
 	case !ready:
 		return nil, false
-	case missing != "" && g.l.scriptMode() == scripts.Check:
+	case missing != "" && g.l.table.Limits.CheckScripts:
 		s.respond(r.Cmd, []byte(missing))
 		return nil, true
 	case !now.Function: // identify skips this if script-keys is allow

@@ -110,6 +110,8 @@ type transaction struct {
 	// commands lists the queued commands, and frames holds their encoded form.
 	commands []queued
 	frames   []byte
+	// composed is the number of commands that awaitComposed has finished with.
+	composed int
 	// user is the version of the user that the commands were last checked against.
 	user *acl.User
 	// refused holds one key from each command that was rejected as cross-slot.

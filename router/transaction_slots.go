@@ -178,7 +178,7 @@ func (t *txState) relocate(s *session) {
 
 func (t *txState) placeAll(s *session) {
 	l, tx := s.l, t.open
-	tx.layout, tx.slot, tx.split, tx.separated = l.table.Layout, t.watchedSlot(l), false, nil
+	tx.layout, tx.slot, tx.split, tx.separated, tx.composed = l.table.Layout, t.watchedSlot(l), false, nil, 0
 	for i := 0; i < len(tx.commands) && tx.separated == nil; i++ {
 		tx.commands[i].slot, tx.separated = t.place(s, tx.request(i))
 	}

@@ -231,15 +231,18 @@ func (p *Placement) locateObject(db int, tag []byte) (slot int, by *Rule) {
 // then a pattern over a prefix, and then the pattern with more literal text.
 func (p *Placement) findObject(db int, tag []byte) (_ *prefixEntry, id []byte) {
 	e, patterns := p.objects.find(db, tag), p.objects.patterns(db)
-	for i := 0; i < len(patterns) && (e == nil || len(patterns[i].prefix) >= len(e.prefix)); i++ {
-		if id = patterns[i].pattern.Match(tag); id != nil {
-			return &patterns[i], id
-		}
-	}
 	if e != nil {
 		id = tag[len(e.prefix):]
 		if end := bytes.IndexByte(id, e.rule.Separator[0]); end >= 0 {
 			id = id[:end]
+		}
+		if e.rule.Numbered && !slices.ContainsFunc(id, func(c byte) bool { return c-'0' < 10 }) {
+			e, id = nil, nil
+		}
+	}
+	for i := 0; i < len(patterns) && (e == nil || len(patterns[i].prefix) >= len(e.prefix)); i++ {
+		if own := patterns[i].pattern.Match(tag); own != nil {
+			return &patterns[i], own
 		}
 	}
 	return e, id

@@ -82,13 +82,15 @@ type Rule struct {
 	Base string `json:"base,omitempty"`
 	// Tags is set if a RuleExact also places the keys that have one of its names as their hash tag. Its job then needs a scan.
 	Tags bool `json:"tags,omitempty"`
+	// Numbered is set if a rule with a Separator matches only IDs that contain a digit, so that all doc:draft:N do not become one object.
+	Numbered bool `json:"numbered,omitempty"`
 }
 
 // MarshalJSON implements json.Marshaler.
 func (r Rule) MarshalJSON() ([]byte, error) {
 	type fields Rule
 	switch {
-	case r.HasPatterns():
+	case r.HasPatterns(), r.Kind == RuleObject && r.isNumbered():
 		r.Kind = patternKind
 	case r.Kind == RuleObject && r.hasBase():
 		r.Kind = basedKind
@@ -107,6 +109,11 @@ func (r Rule) ListsKeys() bool { return r.Kind == RuleExact && !r.Tags }
 // hasBase reports whether the rule, or one that it replaces, has a Base.
 func (r Rule) hasBase() bool { return r.Base != "" || slices.ContainsFunc(r.former(), Rule.hasBase) }
 
+// isNumbered reports whether the rule, or one that it replaces, is Numbered.
+func (r Rule) isNumbered() bool {
+	return r.Numbered || slices.ContainsFunc(r.former(), Rule.isNumbered)
+}
+
 // BaseOf returns the prefix by which a RuleObject hashes the keys with one of its Prefixes.
 func (r *Rule) BaseOf(prefix string) string { return cmp.Or(r.Base, prefix) }
 
@@ -124,11 +131,12 @@ type FormerRule struct {
 	Separator string     `json:"separator,omitempty"`
 	Base      string     `json:"base,omitempty"`
 	Tags      bool       `json:"tags,omitempty"`
+	Numbered  bool       `json:"numbered,omitempty"`
 }
 
 // Rule returns the rule as it was.
 func (f FormerRule) Rule() Rule {
-	return Rule{Name: f.Name, DB: f.DB, Prefixes: f.Prefixes, Slot: f.Slot, Auto: f.Auto, Kind: f.Kind, Separator: f.Separator, Base: f.Base, Tags: f.Tags}
+	return Rule{Name: f.Name, DB: f.DB, Prefixes: f.Prefixes, Slot: f.Slot, Auto: f.Auto, Kind: f.Kind, Separator: f.Separator, Base: f.Base, Tags: f.Tags, Numbered: f.Numbered}
 }
 
 func (r Rule) former() (rules []Rule) {
@@ -191,12 +199,12 @@ func (r Rule) equal(o Rule) bool {
 // same reports whether two rules are equal, ignoring the fields that track a job's progress.
 func (r Rule) same(o Rule) bool {
 	return r.Name == o.Name && r.Slot == o.Slot && r.database() == o.database() && slices.Equal(r.Prefixes, o.Prefixes) &&
-		r.Kind == o.Kind && r.Separator == o.Separator && r.Base == o.Base && r.Tags == o.Tags
+		r.Kind == o.Kind && r.Separator == o.Separator && r.Base == o.Base && r.Tags == o.Tags && r.Numbered == o.Numbered
 }
 
 // covers reports whether o is a prefix rule of the same kind, and r matches every key that o matches.
 func (r Rule) covers(o Rule) bool {
-	if len(o.Prefixes) == 0 || r.Kind != o.Kind || r.HasPatterns() != o.HasPatterns() || o.Tags && !r.Tags || r.DB != nil && r.database() != o.database() {
+	if len(o.Prefixes) == 0 || r.Kind != o.Kind || r.HasPatterns() != o.HasPatterns() || o.Tags && !r.Tags || r.Numbered && !o.Numbered || r.DB != nil && r.database() != o.database() {
 		return false
 	}
 	return len(r.Prefixes) == 0 || !slices.ContainsFunc(o.Prefixes, func(p string) bool {

@@ -54,7 +54,7 @@ func (s *State) replacedBy(b RuleAdd) (replaced []FormerRule, _ error) {
 			return nil, refuse(CodeBadArg, "the new rule does not widen rule %s, which matches %s", old.Name, old.scope()).
 				hint("include those keys, or first run CODIS.COLOCATE DEL %s", old.Name)
 		}
-		replaced = append(replaced, FormerRule{old.Name, old.DB, old.Prefixes, old.Slot, old.Auto, old.Kind, old.Separator, old.Base, old.Tags})
+		replaced = append(replaced, FormerRule{old.Name, old.DB, old.Prefixes, old.Slot, old.Auto, old.Kind, old.Separator, old.Base, old.Tags, old.Numbered})
 		if shadowed := s.patternBetween(r, old); shadowed != "" {
 			return nil, refuse(CodeExists, "rule %s would take keys of rule %s, which the new rule replaces", shadowed, old.Name).
 				hint("first run CODIS.COLOCATE DEL %s", old.Name)
@@ -153,8 +153,8 @@ func (r Rule) checkAfter(rules []Rule) *Error {
 func (r Rule) checkKind() *Error {
 	isExact := func(p string) bool { return strings.HasSuffix(p, Exact) }
 	switch {
-	case r.Tags && r.Kind != RuleExact:
-		return refuse(CodeBadArg, "rule %s: hash tags belong to a rule for exact keys", r.Name)
+	case r.Tags && r.Kind != RuleExact, r.Numbered && r.Separator == "":
+		return refuse(CodeBadArg, "rule %s has an option of another kind of rule", r.Name)
 	case r.HasPatterns() && r.Base != "":
 		if base := ParsePattern(r.Base); base == nil || !base.Closed() || r.DB == nil || r.Slot != 0 || len(r.Prefixes) == 0 || len(r.Literals()) < len(r.Prefixes) {
 			return refuse(CodeBadArg, "rule %s has an invalid pattern, or no database", r.Name)

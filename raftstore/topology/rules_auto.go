@@ -99,7 +99,7 @@ func (s *State) accept(r Rule) {
 // since returns the format that the rule's own fields need.
 func (r Rule) since() Format {
 	switch {
-	case r.HasPatterns() && r.Base != "", r.Tags, r.Auto != nil && (r.Auto.Sample != nil || r.Auto.Tagged):
+	case r.HasPatterns() && r.Base != "", r.Tags, r.Numbered, r.Auto != nil && (r.Auto.Sample != nil || r.Auto.Tagged):
 		return RulePatternFormat
 	case r.hasBase():
 		return RuleBaseFormat

@@ -23,6 +23,11 @@ type Object struct {
 
 func (o Object) prefixes() []string { return strings.Split(o.Prefix+o.Others, "{") }
 
+// isDelimited reports whether each prefix ends with a delimiter, so that it cannot be the start of another word.
+func (o Object) isDelimited() bool {
+	return !slices.ContainsFunc(o.prefixes(), func(p string) bool { return p == "" || !isDelimiter(rune(p[len(p)-1])) })
+}
+
 // cut splits a name after the ID, if it has one of the object's prefixes.
 func (o Object) cut(name string) (prefix, id, rest string) {
 	for _, prefix := range o.prefixes() {
@@ -72,7 +77,9 @@ func objectsOf(keys []Key) []Object {
 			objects = objectsBy(last[end:end+1], common, names)
 		}
 	}
-	return objects
+	return slices.DeleteFunc(objects, func(o Object) bool { // user:7* also matches user:70
+		return slices.ContainsFunc(keys, func(k Key) bool { return k.Prefix && !isTagged(k) && len(k.Name) <= len(o.Prefix+o.ID) })
+	})
 }
 
 // objectsBy implements objectsOf for one separator. common is a prefix of all names.
@@ -129,16 +136,16 @@ func batchObjectOf(keys []Key) *Object {
 	o := compoundOf(keys)
 	if o == nil {
 		objects := objectsOf(keys)
-		if objects == nil {
+		if len(objects) == 0 {
 			return nil
 		}
 		o = &objects[len(objects)-1]
 	} else if stem(o.Prefix) != o.Prefix { // separate entries of a versioned cache, such as Django's :1:page:7 and :1:menu:7
 		return nil
 	}
-	if o.Evidence == nameEvidence || slices.ContainsFunc(keys, func(k Key) bool {
+	if o.Evidence == nameEvidence || !o.isDelimited() || slices.ContainsFunc(keys, func(k Key) bool {
 		prefix, _, rest := o.cut(string(k.Name))
-		return !strings.ContainsFunc(prefix, unicode.IsLetter) || !isDelimiter(rune(prefix[len(prefix)-1])) || stem(rest) != rest
+		return !strings.ContainsFunc(prefix, unicode.IsLetter) || stem(rest) != rest
 	}) {
 		return nil
 	}

@@ -318,7 +318,7 @@ func (pl planning) checkLimits(rule topology.Rule, replaced []topology.Rule) err
 // that other traffic needs may still include those keys.
 func (pl planning) declines(deleted, rule topology.Rule) bool {
 	switch {
-	case deleted.Kind != rule.Kind && deleted.Kind != topology.RuleExact:
+	case deleted.Kind != topology.RuleExact && (deleted.Kind != rule.Kind || deleted.HasPatterns() != rule.HasPatterns()):
 		return false
 	case deleted.HasPatterns():
 		return *deleted.DB == *rule.DB && slices.ContainsFunc(rule.Prefixes, func(p string) bool { return slices.Contains(deleted.Prefixes, p) })

@@ -199,14 +199,15 @@ func (pl planning) test(r reading, samples [][]string) (_ *Option, trial *hypoth
 		object = nil
 	}
 	// A script needs no evidence, because each rule for exact keys could cost it a failed call. Neither does a record with its parts.
-	isRecord := object != nil && object.Others == "" && slices.Contains(r.names, object.Prefix+object.ID) && object.ID == r.id &&
-		isDelimiter(rune(object.Prefix[len(object.Prefix)-1]))
+	isRecord := object != nil && object.Others == "" && slices.Contains(r.names, object.Prefix+object.ID) && object.ID == r.id && object.isDelimited()
 	proven := len(others) >= needed || r.generated && pl.Undeclared
-	if option := pl.objectFor(object); option != nil && (proven || r.generated && isRecord) {
-		return option, nil
-	} else if option = cmp.Or(option, pl.patternsFor(h)); option == nil {
-		return nil, nil
-	} else if proven {
+	option := pl.objectFor(object)
+	if option != nil && option.Err == nil {
+		proven = proven || r.generated && isRecord
+	} else {
+		option = cmp.Or(pl.patternsFor(h), option)
+	}
+	if option == nil || proven {
 		return option, nil
 	}
 	return nil, h
@@ -261,7 +262,9 @@ func (pl planning) addPatterns(h *hypothesis, w wildcards) bool {
 		}
 		text := r.pattern(i, w)
 		p := topology.ParsePattern(text)
-		if p != nil && !p.Closed() && !bytes.ContainsFunc(p.Literal(), unicode.IsLetter) { // user:7 would get the ID user
+		// {id}* would give user:7 the ID user, and b{id} would give bg:7 the ID g:7.
+		endsWord := strings.TrimRightFunc(r.head(i), unicode.IsLetter) != r.head(i) && r.generated && strings.Trim(r.id, digits+"abcdefABCDEF") == ""
+		if p != nil && (endsWord || !p.Closed() && !bytes.ContainsFunc(p.Literal(), unicode.IsLetter)) {
 			text = strings.Replace(text, topology.AnyID, topology.HexID, 1)
 			p = topology.ParsePattern(text)
 		}

@@ -81,9 +81,15 @@ func (pl planning) sharesPart(o Object, r topology.Rule) bool {
 }
 
 // objectRule returns the rule that gives all prefixes of o one base. If some have rules already, one base stays, and the prefixes with
-// the other bases move to it together. ok is false if the rule would change one that the demand may not replace, or separate an object.
+// the other bases move to it together. ok is false if the rule would change one that the demand may not replace, separate an object,
+// or take unrelated keys: the prefix b of b7 would give all bg:N the ID g.
 func (pl planning) objectRule(o Object) (rule topology.Rule, replaced []topology.Rule, ok bool) {
 	rule = pl.newRule(topology.RuleObject, pl.Keys[0].DB, nil)
+	hasPatterns := pl.state.Format >= topology.RulePatternFormat
+	if hasPatterns && o.ID != "" && !o.isDelimited() {
+		return rule, nil, false
+	}
+	rule.Numbered = hasPatterns && strings.ContainsAny(o.ID, digits) && isID(firstSegment(o.ID), false)
 	all := pl.objectPrefixes(*rule.DB)
 	var ruled []objectPrefix
 	for _, prefix := range o.prefixes() {
@@ -94,8 +100,9 @@ func (pl planning) objectRule(o Object) (rule topology.Rule, replaced []topology
 			rule.Base = all[at].base()
 		}
 	}
+	widens := !strings.ContainsAny(cmp.Or(o.ID, "0"), digits)
 	for _, p := range all {
-		if p.base() != rule.Base && slices.ContainsFunc(ruled, p.isKin) {
+		if (p.base() != rule.Base || widens && p.Numbered) && slices.ContainsFunc(ruled, p.isKin) {
 			rule.Prefixes = append(rule.Prefixes, p.prefix)
 		}
 	}
@@ -114,7 +121,7 @@ func (pl planning) objectRule(o Object) (rule topology.Rule, replaced []topology
 		if !staysWhole || p.Separator != o.Separator || !pl.mayReplace(*p.Rule) {
 			return rule, nil, false
 		}
-		replaced = append(replaced, *p.Rule)
+		replaced, rule.Numbered = append(replaced, *p.Rule), rule.Numbered && p.Numbered
 	}
 	return rule, replaced, rule.Prefixes != nil && !slices.ContainsFunc(rule.Prefixes, func(p string) bool { return !pl.Reach.includes(p) })
 }
@@ -171,7 +178,8 @@ func (pl planning) isRuled(o Object) bool { return o.isRuled(pl.placement, pl.Ke
 func (o Object) isRuled(p *topology.Placement, db int) bool {
 	var members Use
 	for _, prefix := range o.prefixes() {
-		members.Keys = append(members.Keys, Key{DB: db, Name: []byte(prefix + "0")}, Key{DB: db, Name: []byte(prefix + "0" + o.Separator)})
+		record := prefix + cmp.Or(o.ID, "0")
+		members.Keys = append(members.Keys, Key{DB: db, Name: []byte(record)}, Key{DB: db, Name: []byte(record + o.Separator)})
 	}
 	return members.HasOneTag(p)
 }

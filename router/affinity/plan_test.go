@@ -127,6 +127,12 @@ func TestPlan(t *testing.T) {
 		{"the inner object of a tenant's user", "user t:1:, keys t:1:user:7 t:1:user:7:tags", "t:1:user:ID:"},
 		{"named objects", "keys u:ann:a u:ann:b, keys u:bob:a u:bob:b, keys u:eve:a u:eve:b, keys u:joe:a u:joe:b",
 			"=u:ann:a,u:ann:b | =u:bob:a,u:bob:b | u:ID:"},
+		{"a letter is not a prefix", "keys b1001 p1001, keys b1002 p1002, apart bg:1 bg:2", "=b1001,p1001 | p{hex} as b{id}"},
+		{"nor is the start of a word", "keys user7 user7:cart, keys user8 user8:cart, apart users:1 users:2", "=user7,user7:cart | user{hex}:cart as user{id}"},
+		{"a word is not an ID among numbers", "keys doc:7 doc:7:rev, apart doc:draft:1 doc:draft:2", "doc:ID:"},
+		{"until it varies", "keys u:7 u:7:a, keys u:ann u:ann:a, keys u:bob u:bob:a, keys u:eve u:eve:a, keys u:joe u:joe:a", "=u:ann,u:ann:a | u:ID: as u:"},
+		{"patterns follow a deleted separator", "keys u:7 u:7:a, del, keys u:8 u:8:a, keys u:9 u:9:a", "=u:8,u:8:a | u:{id}:a as u:{id}"},
+		{"a pattern that ends in an ID is not an object", "listing k:1001", "k:"},
 		{"two objects of one rule", "keys u:1 u:1:a, keys u:1 u:2", "u:1: u:1{} u:2: u:2{} | u:ID:"},
 		{"several prefixes", "keys user:7 tags:7, keys user:8 tags:8", "=user:7,tags:7 | user: tags:ID: as user:"},
 		{"the shortest prefix is the base", "undeclared lock:page:7 page:7", "page: lock:page:ID: as page:"},
@@ -176,6 +182,10 @@ func TestPlan(t *testing.T) {
 					p.apply(t, topology.RuleAdd{Rule: topology.Rule{Name: fmt.Sprint("own", p.Epoch), Prefixes: args[1:], Slot: slot}})
 				case "del":
 					p.apply(t, topology.RuleDel{Name: p.Rules[0].Name, Decline: true})
+				case "apart":
+					if useOf(args[1:]...).HasOneTag(p.Placement()) {
+						t.Errorf("%s: the rules are %s", step, p)
+					}
 				case "user":
 					origin.Reach = args[1:]
 				case "warn":
@@ -186,8 +196,8 @@ func TestPlan(t *testing.T) {
 					p.apply(t, topology.SettingSet{Name: "colocate-max-rules", Value: args[1]})
 				default:
 					use := useOf(args[1:]...)
-					if args[0] == "undeclared" {
-						use.Kind = topology.AffinityScript
+					if args[0] == "undeclared" || args[0] == "listing" {
+						use.Kind, use.Keys[0].Prefix = topology.AffinityScript, args[0] == "listing"
 					}
 					d := NewDemand(use, origin)
 					if d.Script = args[0] != "keys"; args[0] == "batch" {

@@ -76,9 +76,9 @@ func exampleOf(keys []Key) string {
 	var names []string
 	for i, key := range keys {
 		switch {
+		case key.Name == nil, key.Prefix && len(key.Name) == 0:
+			return "the whole database"
 		case i >= maxTrafficKeys-1 && i < len(keys)-1:
-		case key.Name == nil:
-			names = append(names, "the whole database")
 		default:
 			names = append(names, strconv.Quote(string(key.Name[:min(len(key.Name), maxTrafficText/maxTrafficKeys)])))
 		}
@@ -98,7 +98,7 @@ func (r *Recorder) Traffic(now time.Time) []Traffic {
 func (s Suggestion) Affected(all []Traffic) (own []Traffic, failing bool) {
 	requests := 0
 	for _, t := range all {
-		if coversAll(s.keys, t.Keys) || t.Refused && !hasDatabase(t.Keys) && overlap(s.keys, t.Keys) {
+		if coversAll(s.keys, t.Keys) && (t.Refused || !hasDatabase(s.keys) || hasDatabase(t.Keys)) || t.Refused && !hasDatabase(t.Keys) && overlap(s.keys, t.Keys) {
 			own, requests, failing = append(own, t), requests+t.Requests, failing || t.Refused
 		}
 	}

@@ -106,7 +106,7 @@ func learnsLater(u Use, format topology.Format) bool {
 	for r := range sharedFields(distinctTags(u.Keys)) {
 		switch o := r.object(nil); {
 		case !r.generated || r.isVersion():
-		case o == nil || o.Others == "" && stem(o.Prefix) != o.Prefix:
+		case o == nil || o.Others == "" && stem(o.Prefix) != o.Prefix, !o.isDelimited() && format >= topology.RulePatternFormat:
 			return format >= topology.RulePatternFormat
 		default:
 			return o.Others != "" && format >= topology.RuleBaseFormat

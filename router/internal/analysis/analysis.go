@@ -178,7 +178,7 @@ func IsSpecial(c *command.Command) bool {
 func keepsData(c *command.Command) bool {
 	switch c.Name {
 	case "expire", "pexpire", "expireat", "pexpireat", "persist", "hexpire", "hpexpire", "hexpireat", "hpexpireat", "hpersist",
-		"keys", "scan", "randomkey", "dbsize":
+		"getex", "hgetex", "keys", "scan", "randomkey", "dbsize":
 		return true
 	}
 	return IsRead(c) && !IsSpecial(c)

@@ -32,6 +32,9 @@ func (e *Entry) UseOf(c Call, at int) (use Use) {
 		return Used
 	}
 	opaque := e.unknown
+	if !tagged && e.buildsOneKey() {
+		return Unused
+	}
 	for _, a := range e.keys {
 		opaque = opaque || a.key[0].kind == anyText
 		for i, p := range a.key {
@@ -48,6 +51,13 @@ func (e *Entry) UseOf(c Call, at int) (use Use) {
 		use = max(use, vague())
 	}
 	return use
+}
+
+// buildsOneKey reports whether each call uses a single key, whose name it joins from several parts.
+func (e *Entry) buildsOneKey() bool {
+	return !e.unknown && len(e.keys) > 0 && len(e.keys[0].key) > 1 &&
+		!slices.ContainsFunc(e.keys[0].key, func(p part) bool { return p.kind != literal && p.index == 0 }) &&
+		!slices.ContainsFunc(e.keys, func(a access) bool { return !slices.Equal(a.key, e.keys[0].key) })
 }
 
 func isNumeral(text []byte) bool {

@@ -55,7 +55,9 @@ func scanPage(ctx context.Context, client *resp.Client, from uint64, options ...
 }
 
 // Walk calls visit for every matching key that exists throughout the scan, until visit returns false. A key may be visited twice.
-func (r Reader) Walk(ctx context.Context, pattern string, visit func(key string) bool) error {
+// options are further options of SCAN.
+func (r Reader) Walk(ctx context.Context, pattern string, visit func(key string) bool, options ...string) error {
+	options = append([]string{"MATCH", pattern, "COUNT", scanCount}, options...)
 	clients := make(map[string]*resp.Client)
 	defer func() {
 		for _, client := range clients {
@@ -76,7 +78,7 @@ func (r Reader) Walk(ctx context.Context, pattern string, visit func(key string)
 			}
 			clients[at.Addr] = client
 		}
-		next, keys, err := scanPage(ctx, client, w.Position, "MATCH", pattern, "COUNT", scanCount)
+		next, keys, err := scanPage(ctx, client, w.Position, options...)
 		if err != nil {
 			return err
 		}

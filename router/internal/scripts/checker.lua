@@ -11,11 +11,12 @@ while at <= #plan do
 	at = start + length
 	local one = {sign == '+', kind, sub(plan, start, at - 1), at}
 	if kind == 'd' then
-		scope = {k = {}, t = {}}
+		scope = {k = {}, t = {}, p = {}, lengths = {}}
 		scopes[one[3]] = scope
 	else
-		-- Keys and tags can be many, so they have an index. The list has all other entries, and the exclusions.
+		-- Keys, tags and prefixes can be many, so they have an index. The list has all other entries, and the exclusions.
 		if scope[kind] then scope[kind][one[3]] = scope[kind][one[3]] or one end
+		if kind == 'p' then scope.lengths[#one[3]] = true end
 		if not scope[kind] or not one[1] then scope[#scope + 1] = one end
 	end
 end
@@ -31,19 +32,23 @@ local function includes(key, isPrefix)
 	if not scope then return false end
 	local first, byTag = not isPrefix and scope.k[key], not isPrefix and scope.t[tag]
 	if not first or byTag and byTag[4] < first[4] then first = byTag end
-	for _, one in ipairs(scope) do
-		if first and first[4] < one[4] then break end
-		if isPrefix and not one[1] and starts(one[3], key) then return false end
-		if one[2] == 'p' and starts(tag, one[3]) then return one[1] end
+	for length in next, scope.lengths do
+		local one = scope.p[sub(tag, 1, length)]
+		if one and (not first or one[4] < first[4]) then first = one end
+	end
+	for i = 1, isPrefix and first and #scope or 0 do
+		local one = scope[i]
+		if one[4] < first[4] and not one[1] and starts(one[3], key) then return false end
 	end
 	return first and first[1]
 end
 
 -- isCleared reports whether no key that matches a pattern can have left the scope by its hash tag.
 local function isCleared(pattern)
+	if scopes[db].p[''] then return true end
 	for _, one in ipairs(scopes[db]) do
 		local kind, text = one[2], one[3]
-		if kind == 'p' and text == '' or kind == 'l' and (text == pattern or find(text, '^[^*?[\\]*%*$') and starts(pattern, sub(text, 1, -2))) then return true end
+		if kind == 'l' and (text == pattern or find(text, '^[^*?[\\]*%*$') and starts(pattern, sub(text, 1, -2))) then return true end
 	end
 end
 

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 
 	"codis/router/resp"
@@ -62,16 +63,17 @@ type Relay struct {
 	size           int
 	// idle counts the latest passes that have found nothing new.
 	passes, idle int
+	seed         int32
 }
 
 // Listing is a command on the whole database, which the node must answer with AddListing.
 type Listing struct {
-	id, Command, Pattern string
+	id, Command, Pattern, Type string
 }
 
 // NewRelay starts a call with the given keys, of which there must be at least one.
 func NewRelay(access Access, keys [][]byte) *Relay {
-	r := &Relay{Access: access, Next: keys[0], known: map[string]bool{}, exploring: access != ChangesData}
+	r := &Relay{Access: access, Next: keys[0], known: map[string]bool{}, exploring: access != ChangesData, seed: rand.Int32()}
 	for _, key := range keys {
 		r.addKey(key)
 	}
@@ -117,7 +119,7 @@ func (r *Relay) Apply(w *Wrapper, p *Plan, reply []byte, null string) (result []
 		r.endExploration(nil)
 		return nil, nil, nil
 	case 'l':
-		return nil, &Listing{keys.Array[0].Text(), keys.Array[1].Text(), keys.Array[2].Text()}, r.checkLimits()
+		return nil, &Listing{keys.Array[0].Text(), keys.Array[1].Text(), keys.Array[2].Text(), keys.Array[3].Text()}, r.checkLimits()
 	case 'd':
 		return nil, nil, ErrDiverged
 	case '-':
@@ -176,9 +178,10 @@ func appendPacked(dst []byte, text string) []byte {
 	return append(binary.BigEndian.AppendUint32(append(dst, 0xdb), uint32(len(text))), text...)
 }
 
-// appendReplies appends the recorded replies to a plan, as the scope of a database with the name "replies".
+// appendReplies appends the seed and the recorded replies to a plan, as the scope of a database with the name "replies".
 func (r *Relay) appendReplies(dst []byte) []byte {
 	dst = appendEntry(slices.Grow(dst, r.size), '+', 'd', "replies")
+	dst = appendEntry(dst, '+', 't', fmt.Sprint(r.seed))
 	for _, replies := range r.done {
 		dst = appendEntry(dst, '+', 'c', replies)
 	}

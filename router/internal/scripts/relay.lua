@@ -8,6 +8,8 @@ for _, one in ipairs(scopes.replies) do
 		if one[2] == 'e' then expected[id] = reply else done[id], left = reply, left + 1 end
 	end
 end
+-- All passes must get the same random numbers. Before Redis 7, all calls do.
+if redis.acl_check_cmd then math.randomseed(next(scopes.replies.t) + 0) end
 local inOrder = not guessing and not next(expected)
 local counts, calls, foreign, isForeign, status, away, predicted, changed = {}, 0, {}, {}, '='
 
@@ -34,12 +36,12 @@ local function list(call, id, name, ...)
 	if expected[id] then return answer(call, expected[id]) end
 	local args, reply = {...}, pcallOf(name, ...)
 	if type(reply) == 'table' and reply.err then return nil, {name, ...} end
-	local pattern = name == 'keys' and args[1] or '*'
+	local pattern, kind = name == 'keys' and args[1] or '*', ''
 	for i = 2, #args - 1, 2 do
-		if isOption(args[i], 'type') then halt('x') end
+		if isOption(args[i], 'type') then kind = args[i + 1] end
 		if isOption(args[i], 'match') then pattern = args[i + 1] end
 	end
-	foreign = {id, name, textOf(pattern)}
+	foreign = {id, name, textOf(pattern), textOf(kind)}
 	halt('l')
 end
 
