@@ -87,7 +87,9 @@ func (s *session) awaitReplies() (taken bool) {
 func (s *session) awaitStep(step string) (resume func()) {
 	s.pause |= pauseBackground
 	return func() {
-		s.stepsDone = append(s.stepsDone, step)
+		if !s.hasDone(step) {
+			s.stepsDone = append(s.stepsDone, step)
+		}
 		s.unpause(pauseBackground)
 	}
 }

@@ -309,7 +309,7 @@ func (t *txState) exec(s *session, cmd *command.Command) (taken bool) {
 		return true
 	case tx.separated != nil:
 		return t.awaitRule(s, cmd)
-	case tx.split && t.awaitsObjectRule(s, cmd), !t.awaitNodeReplies(s):
+	case tx.composed == 0 && (tx.split && t.awaitsObjectRule(s, cmd) || !t.awaitNodeReplies(s)): // not again for each composed command
 		return false
 	case tx.split:
 		return t.execSplit(s, cmd)

@@ -86,7 +86,9 @@ func (u *User) KeyRulesWithin(names [][]byte, globs []string) (rules []string) {
 	for _, own := range u.keys {
 		add := func(glob string) { rules = append(rules, keyPattern{glob, own.access}.String()) }
 		for _, name := range names {
-			if own.glob == "*" || matches(own.glob, name) {
+			// The server compares each key with each rule, so many names rely on the globs where they can.
+			covered := own.glob == "*" && len(names) > len(globs) && slices.ContainsFunc(globs, func(glob string) bool { return matches(glob, name) })
+			if !covered && (own.glob == "*" || matches(own.glob, name)) {
 				add(EscapeGlob(string(name)))
 			}
 		}
