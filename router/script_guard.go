@@ -279,6 +279,7 @@ func (c *scriptCall) assess(now *scripts.Situation) {
 	c.relays = now.Reach > analysis.Inside && (now.Mode == scripts.Check || now.Mode == scripts.Watch && l.table.Limits.CheckScripts) && c.mayRelay()
 	now.Writes = c.entry.Writes && !c.Cmd.Flags.Has(command.FlagReadonly)
 	now.Wrappable, now.Stateful = c.isWrappable(), now.Function && code.Stateful
+	now.PubSub = code.NamesPubSub() && l.table.Limits.CheckScripts
 	now.Unrouted = len(c.Keys) == 0 && !whole && c.entry.FirstKey(c.Inputs()) == nil
 	now.Unexplored, now.Lists, now.Strays, now.Idle, now.Slow = c.shape.rehearsals > 0, h.lists && !whole, h.strays(p), !h.busy && !whole, h.slow
 	if !now.Due {

@@ -11,6 +11,7 @@ import (
 
 	"codis/router/acl"
 	"codis/router/command"
+	"codis/router/internal/analysis"
 	"codis/router/resp"
 )
 
@@ -111,6 +112,11 @@ func (g *scriptGuard) definition(role scriptRole) [][]string {
 	}
 	for i := 0; role.confined && limits.CheckScripts && i < len(confinedCommands); i++ {
 		rules = append(rules, "-"+confinedCommands[i])
+	}
+	for i := 0; role.confined && limits.CheckScripts && i < len(analysis.OneServer); i++ {
+		if name := analysis.OneServer[i]; !strings.Contains(name, "|") || !strings.HasPrefix(g.l.table.Version, "6.") {
+			rules = append(rules, "-"+name)
+		}
 	}
 	steps, last := [][]string{{"reset"}}, []string{"on", g.hash}
 	for _, rule := range rules {

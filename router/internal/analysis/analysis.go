@@ -47,7 +47,7 @@ type Code struct {
 	// lost lists the indexes into KEYS of the entries that the analysis has lost track of, with 0 for any.
 	lost []int
 	// namesDatabase is set if a string constant is a command or option that reaches another database.
-	namesDatabase bool
+	namesDatabase, namesPubSub bool
 	// functions holds the entry points by lowercase name. shared stands for the script, or for any other function.
 	functions map[string]*Entry
 	shared    *Entry
@@ -171,8 +171,16 @@ func IsSpecial(c *command.Command) bool {
 	case "select", "keys", "scan", "randomkey", "dbsize", "flushdb", "flushall", "swapdb", "move", "copy", "sort", "sort_ro":
 		return true
 	}
-	return c.Flags.Has(command.FlagWholeDatabase)
+	name, _, _ := strings.Cut(c.Name, "|")
+	return c.Flags.Has(command.FlagWholeDatabase) || slices.Contains(OneServer, name) || slices.Contains(OneServer, c.Name)
 }
+
+// OneServer lists the commands that a script may call, but whose reply describes only its own server. PUBSUB would count the nodes'
+// connections instead of the clients.
+var OneServer = []string{"pubsub", "slowlog", "commandlog", "lastsave", "memory|doctor", "memory|malloc-stats", "memory|purge", "memory|stats"}
+
+// NamesPubSub reports whether the code names the PUBSUB command.
+func (c *Code) NamesPubSub() bool { return c.namesPubSub }
 
 // keepsData reports whether a command only reads keys of the current database, or changes their TTLs.
 func keepsData(c *command.Command) bool {

@@ -345,7 +345,7 @@ func (w *walker) noteConstant(text string) {
 		return
 	}
 	if cmd := w.known.Find([][]byte{[]byte(text)}); cmd != nil {
-		w.code.Names[text] = cmd
+		w.code.Names[text], w.code.namesPubSub = cmd, w.code.namesPubSub || cmd.Name == "pubsub"
 	}
 	if slices.Contains([]string{"select", "move", "db", "swapdb", "flushall"}, strings.ToLower(text)) {
 		w.code.namesDatabase = true

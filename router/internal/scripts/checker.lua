@@ -146,6 +146,8 @@ local function useSpecial(name, args)
 		useSort(args)
 	elseif name == 'flushall' or name == 'swapdb' then
 		note(name, '')
+	elseif find(' pubsub slowlog commandlog lastsave memory ', ' ' .. name .. ' ', 1, true) then
+		if fenced or name == 'pubsub' then error(string.upper(name) .. ' is not supported in scripts by this proxy, because it would describe only one server', 0) end
 	else
 		usePattern('*')
 	end

@@ -29,6 +29,8 @@ type Situation struct {
 	Unrouted bool
 	// Tracked is set if the client may cache the reply.
 	Tracked bool
+	// PubSub is set if the code may run PUBSUB, whose reply is wrong even with one group.
+	PubSub bool
 
 	// The remaining fields come from earlier calls. They never affect whether a call is checked.
 
@@ -68,14 +70,17 @@ type Decision struct {
 	Sample, Unchecked bool
 	// Track reports all keys that were read. Invalidate flushes the client's cache instead.
 	Track, Invalidate bool
+	// Guard wraps the call even if nothing else does, so that its PUBSUB fails.
+	Guard bool
 }
 
 // Wraps reports whether the call itself runs inside a Wrapper.
-func (d Decision) Wraps() bool { return d.Fence || d.Sample || d.Track }
+func (d Decision) Wraps() bool { return d.Fence || d.Sample || d.Track || d.Guard }
 
 // Decide returns how a call runs.
 func Decide(s Situation) (d Decision) {
 	wraps := s.Wrappable && !s.Stateful
+	d.Guard = wraps && s.PubSub && s.Mode == Watch
 	if s.Tracked && (s.Reach != analysis.Declared || s.Outdated) {
 		d.Track, d.Invalidate = wraps, !wraps
 	}
