@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode"
 
 	"codis/admin/internal/operation"
 	"codis/admin/internal/warning"
@@ -221,7 +222,7 @@ func infoText(v Overview, state *topology.State, status raftstore.Status, groups
 		text = fmt.Appendf(text, "# Codis%s\r\n", title)
 	}
 	line := func(name string, value any) {
-		text = fmt.Appendf(text, "codis_%s:%s\r\n", name, operation.OneLine(fmt.Sprint(value)))
+		text = fmt.Appendf(text, "codis_%s:%s\r\n", name, infoValue(fmt.Sprint(value)))
 	}
 	section("Cluster")
 	line("cluster_id", v.ClusterID)
@@ -285,6 +286,22 @@ func infoText(v Overview, state *topology.State, status raftstore.Status, groups
 		for n, e := range v.Totals.Errors {
 			line(fmt.Sprint("error_", n+1), fmt.Sprintf("code=%s,group=%d,per_second=%.2f", e.Code, warning.GroupOrZero(e), e.PerSecond))
 		}
+	}
+	return text
+}
+
+// infoValue returns text in a form that every client's INFO parser accepts. Parsers decode the reply as UTF-8, and some also end a line at other
+// control characters and at Unicode's separators. redis-py takes a value with a comma and an equals sign for a list of name=value pairs, and
+// fails unless each item is one.
+func infoValue(text string) string {
+	text = strings.Map(func(r rune) rune { // Map also replaces invalid UTF-8
+		if unicode.In(r, unicode.Cc, unicode.Zl, unicode.Zp) {
+			return ' '
+		}
+		return r
+	}, operation.OneLine(text))
+	if strings.Contains(text, "=") && slices.ContainsFunc(strings.Split(text, ","), func(item string) bool { return !strings.Contains(item, "=") }) {
+		return strings.ReplaceAll(text, ",", ";")
 	}
 	return text
 }
