@@ -1,5 +1,5 @@
-// Package bucket stores files in S3 or a compatible object store. It uses minio-go, which signs the requests, splits large files into
-// parts and finds the credentials. Package backup calls it.
+// Package bucket stores files in S3 or a compatible object store. It uses minio-go, which signs the requests and finds
+// the credentials. Package backup calls it.
 package bucket
 
 import (
@@ -22,13 +22,7 @@ import (
 	"codis/raftstore/period"
 )
 
-const (
-	scheme = "s3://"
-	// retries bounds the attempts of one request. The schedule retries whole backups.
-	retries = 4
-	// resumeLimit is how long an interrupted download is retried without progress.
-	resumeLimit = time.Minute
-)
+const scheme = "s3://"
 
 // IsDenied reports whether the store has refused a request because of its permissions or retention policy.
 func IsDenied(err error) bool {
@@ -51,6 +45,8 @@ type store struct {
 	options minio.Options
 	chain   *chain
 	client  atomic.Pointer[minio.Client]
+	// reached is set once a request has succeeded.
+	reached atomic.Bool
 }
 
 // useRegion creates the client. Without a region, it asks the store for that of the bucket.
@@ -67,19 +63,6 @@ func (s *store) useRegion(region string) error {
 	return nil
 }
 
-// do calls request, and again if the store replies that the bucket is in another region. The configured region is tried first, because a
-// private network may not reach Amazon's global endpoint.
-func (s *store) do(request func(*minio.Client) error) error {
-	err := request(s.client.Load())
-	switch reply := minio.ToErrorResponse(err); reply.Code {
-	case "AuthorizationHeaderMalformed", "InvalidRegion", "PermanentRedirect", "TemporaryRedirect", "IllegalLocationConstraintException":
-		if s.useRegion(reply.Region) == nil {
-			return request(s.client.Load())
-		}
-	}
-	return err
-}
-
 // Open returns the folder at a URL such as s3://bucket/prefix, without contacting it. An empty endpoint selects that of the AWS variables, or
 // else Amazon S3. Its errors do not quote their input, which may contain a secret.
 func Open(location, endpoint string) (Folder, error) {
@@ -92,7 +75,7 @@ func Open(location, endpoint string) (Folder, error) {
 		return Folder{}, err
 	}
 	f.store = &store{host: at.Host, chain: newChain()}
-	f.options = minio.Options{Creds: credentials.New(f.chain), Secure: at.Scheme == "https", MaxRetries: retries, Transport: transport}
+	f.options = minio.Options{Creds: credentials.New(f.chain), Secure: at.Scheme == "https", MaxRetries: attempts, Transport: transport}
 	return f, f.useRegion(cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")))
 }
 
@@ -151,7 +134,7 @@ func (f Folder) explain(verb, name string, err error) error {
 
 // List returns the names of all objects.
 func (f Folder) List(ctx context.Context) (names []string, _ error) {
-	err := f.do(func(c *minio.Client) error {
+	err := f.do(ctx, func(c minio.Core) error {
 		names = nil
 		for o := range c.ListObjectsIter(ctx, f.bucket, minio.ListObjectsOptions{Prefix: f.key(""), Recursive: true}) {
 			if o.Err != nil {
@@ -174,16 +157,8 @@ func putOptions() minio.PutObjectOptions {
 
 // Write stores a small object.
 func (f Folder) Write(ctx context.Context, name string, content []byte) error {
-	return f.explain("write", name, f.do(func(c *minio.Client) error {
-		_, err := c.PutObject(ctx, f.bucket, f.key(name), bytes.NewReader(content), int64(len(content)), putOptions())
-		return err
-	}))
-}
-
-// Upload stores a file. It holds one part in memory at a time.
-func (f Folder) Upload(ctx context.Context, name, path string) error {
-	return f.explain("write", name, f.do(func(c *minio.Client) error {
-		_, err := c.FPutObject(ctx, f.bucket, f.key(name), path, putOptions())
+	return f.explain("write", name, f.do(ctx, func(c minio.Core) error {
+		_, err := c.Client.PutObject(ctx, f.bucket, f.key(name), bytes.NewReader(content), int64(len(content)), putOptions())
 		return err
 	}))
 }
@@ -195,8 +170,8 @@ func (f Folder) Copy(ctx context.Context, w io.Writer, name string) error {
 	var progressed time.Time // zero until the download has begun
 	for {
 		delay := time.Second
-		err := f.do(func(c *minio.Client) error {
-			body, object, _, err := minio.Core{Client: c}.GetObject(ctx, f.bucket, f.key(name), options)
+		err := f.do(ctx, func(c minio.Core) error {
+			body, object, _, err := c.GetObject(ctx, f.bucket, f.key(name), options)
 			if err != nil {
 				return err
 			}
@@ -210,7 +185,7 @@ func (f Folder) Copy(ctx context.Context, w io.Writer, name string) error {
 			return err
 		})
 		permanent := errors.As(err, new(*os.PathError)) || minio.ToErrorResponse(err).StatusCode/100 == 4
-		if err == nil || permanent || time.Since(progressed) > resumeLimit || period.Sleep(ctx, delay) != nil {
+		if err == nil || permanent || time.Since(progressed) > retryLimit || period.Sleep(ctx, delay) != nil {
 			return f.explain("read", name, err)
 		}
 	}
@@ -225,7 +200,7 @@ func (f Folder) Read(ctx context.Context, name string) ([]byte, error) {
 
 // Delete deletes an object, if it exists, and the parts of its unfinished uploads.
 func (f Folder) Delete(ctx context.Context, name string) error {
-	return f.explain("delete", name, f.do(func(c *minio.Client) error {
+	return f.explain("delete", name, f.do(ctx, func(c minio.Core) error {
 		_ = c.RemoveIncompleteUpload(ctx, f.bucket, f.key(name)) // it needs further permissions, and not every store has it
 		return c.RemoveObject(ctx, f.bucket, f.key(name), minio.RemoveObjectOptions{})
 	}))

@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/iotest"
@@ -24,6 +25,7 @@ import (
 
 	"codis/admin"
 	"codis/admin/backup"
+	"codis/admin/internal/bucket"
 	"codis/admin/node/internal/nodetest"
 	"codis/router/resp/resptest"
 )
@@ -289,4 +291,40 @@ func TestBackupsFromBeforeARecovery(t *testing.T) {
 	}
 	fresh.run(t, 0, "restore "+url+" --group "+resptest.StartRedis(t).Addr)
 	nodetest.AwaitGet(t, fresh.addr, "k", "third")
+}
+
+// TestOverloadedStoreIsRetried fails each kind of request more often than minio-go repeats it.
+func TestOverloadedStoreIsRetried(t *testing.T) {
+	resptest.Long(t)
+	t.Parallel()
+	target := newGateway(newObjectStore(t))
+	var mu sync.Mutex
+	seen := map[string]int{}
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		kind := r.Method + r.URL.Path + r.URL.Query().Get("partNumber")
+		if seen[kind]++; seen[kind] <= 4 && kind != "PUT/vault/large1" {
+			w.WriteHeader(http.StatusServiceUnavailable)
+			io.WriteString(w, "<Error><Code>SlowDown</Code></Error>")
+			return
+		}
+		target.ServeHTTP(w, r)
+	}))
+	defer proxy.Close()
+	folder, err := bucket.Open("s3://vault", proxy.URL)
+	nodetest.Must(t, err)
+	for name, size := range map[string]int{"small": 1, "large": 17 << 20} {
+		want, path := strings.Repeat("x", size), filepath.Join(t.TempDir(), name)
+		nodetest.Must(t, os.WriteFile(path, []byte(want), 0o600))
+		nodetest.Must(t, folder.Upload(t.Context(), name, path))
+		if got, err := folder.Read(t.Context(), name); err != nil || string(got) != want {
+			t.Errorf("%s: got %d bytes and %v", name, len(got), err)
+		}
+	}
+	mu.Lock()
+	defer mu.Unlock()
+	if n := seen["PUT/vault/large1"]; n != 1 || target.unsummed.Load() > 0 {
+		t.Errorf("the first part was sent %d times, and %d requests had no checksum", n, target.unsummed.Load())
+	}
 }
