@@ -21,7 +21,8 @@ func (d *demo) startExternal(ctx context.Context, addr string) error {
 	}
 	conf.Close()
 	d.ports.release(addr)
-	return d.launch(ctx, addr, child.Spec{Name: "redis-server " + portOf(addr), Path: d.RedisServer, Args: []string{
+	env := []string{"LC_ALL=C"} // a server exits if the user's locale is not installed
+	return d.launch(ctx, addr, child.Spec{Name: "redis-server " + portOf(addr), Path: d.RedisServer, Env: env, Args: []string{
 		conf.Name(), "--port", portOf(addr), "--bind", "127.0.0.1", "--dir", dir, "--save", "", "--appendonly", "yes", "--repl-diskless-sync-delay", "0",
 	}})
 }

@@ -100,7 +100,7 @@ func (d *demo) startNode(ctx context.Context, i int) error {
 // launch starts a process and waits until it responds at addr.
 func (d *demo) launch(ctx context.Context, addr string, s child.Spec) error {
 	s.Log = filepath.Join(d.logDir(), strings.ReplaceAll(s.Name, " ", "-")+".log")
-	s.Env = environment()
+	s.Env = append(environment(), s.Env...)
 	s.OnEnd = d.onExit
 	p, err := d.children.Start(s)
 	if err != nil {

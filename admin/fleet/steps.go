@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"codis/admin/fleet/plan"
+	"codis/admin/fleet/supervisor"
 	"codis/migrate/failover"
 	"codis/migrate/redis"
 	"codis/raftstore/topology"
@@ -61,7 +62,7 @@ func (t *term) create(ctx context.Context, v View, m topology.ManagedServer) err
 	for port := v.Reports[m.Node].Port; ; port++ {
 		m.Addr = net.JoinHostPort(hostOf(s.Nodes[m.Node].Addr), strconv.Itoa(port))
 		if _, failed := t.failedStarts[m.Addr]; !failed && !s.UsesAddr(m.Addr) && !slices.Contains(v.Reports[m.Node].Occupied, m.Addr) {
-			m.ID, m.Phase = fmt.Sprintf("%d-%s", port, strings.ToLower(rand.Text()[:8])), topology.ServerNew
+			m.ID, m.Phase = fmt.Sprintf("%d-%s%s", port, strings.ToLower(rand.Text()[:8]), supervisor.IDSuffix(s, m.Group)), topology.ServerNew
 			return t.commit(ctx, topology.Command{Body: topology.ManagedAdd{Server: m}})
 		}
 	}

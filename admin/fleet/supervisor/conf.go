@@ -66,6 +66,9 @@ func (c Config) redisConf(s *topology.State, m topology.ManagedServer, dir direc
 	}
 	var text strings.Builder
 	text.WriteString("# Generated at every start. To change a setting, run: codis server config set NAME VALUE\n")
+	if strings.HasSuffix(m.ID, cLocaleSuffix) {
+		text.WriteString(localeLine + " C\n")
+	}
 	for _, line := range lines {
 		text.WriteString(line[0])
 		for _, arg := range line[1:] {
@@ -92,7 +95,7 @@ func (c Config) Command(ctx context.Context, s *topology.State, addr, dir, more 
 		return nil, nil, err
 	}
 	cmd = exec.CommandContext(ctx, binary.Path, d.path(confFile))
-	cmd.Dir, cmd.Env = dir, environment()
+	cmd.Dir, cmd.Env = dir, append(environment(), cLocale)
 	return cmd, d.logTail, os.WriteFile(d.path(confFile), []byte(conf+more), 0o600)
 }
 

@@ -40,7 +40,7 @@ func (system) Start(executable, dir string, lock *os.File) (<-chan string, error
 	}
 	defer log.Close()
 	cmd := exec.Command(executable, d.path(confFile))
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, environment(), log, log
+	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, d.serverEnvironment(executable), log, log
 	cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{lock}, &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		return nil, err
