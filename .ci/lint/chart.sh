@@ -63,6 +63,13 @@ check_blank "$fields" nodes=3
 check_blank "$fields" $options
 render codis chart --set enabled=null,global=null >/dev/null
 
+# A security context replaces the default in every pod, and an empty one is omitted.
+out=$(render codis chart --set-json 'podSecurityContext={},securityContext={}' &&
+	render shop "$parent" --set-json 'codis.podSecurityContext={},codis.securityContext={},Job_queue.enabled=false')
+! grep -E 'securityContext|65532' <<<"$out" || fail "an empty security context is not omitted"
+expect 'securityContext: {"runAsUser":1000}' codis chart --set podSecurityContext.runAsUser=1000
+expect 'securityContext: {"readOnlyRootFilesystem":false}' codis chart --set securityContext.readOnlyRootFilesystem=false
+
 # A dependency has its own names and labels.
 expect 'selector: {app: shop-codis}' shop "$parent" --set codis.enabled=true,global.team=web
 expect 'selector: {app: shop}' shop "$parent" --set codis.fullnameOverride=shop

@@ -52,6 +52,10 @@ nodeSelector: {}
 tolerations: []
 # Name of an existing ServiceAccount for all pods, such as one with a role for backup.to.
 serviceAccountName: ""
+# The security contexts of all pods and of their containers. A value replaces the default, and {} omits the context.
+# By default, pods run as user and group 65532. If the platform assigns the IDs, as OpenShift does, set podSecurityContext: {}.
+podSecurityContext: null
+securityContext: null
 # Annotations for the nodes' pods, but not for the pods of jobs.
 podAnnotations: {}
 # More node options, such as {name: CODIS_LOG_FORMAT, value: json}.

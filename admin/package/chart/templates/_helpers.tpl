@@ -18,10 +18,20 @@ this one. Under helm template every lookup is empty, so it also looks up Helm's 
 {{- end }}
 {{- end }}
 
+{{- /* A security context from the values, or nothing if it is empty. The defaults are not in values.yaml, because Helm would merge them into it. */}}
+{{- define "codis.securityContext" }}
+{{- with . }}
+securityContext: {{ toJson . }}
+{{- end }}
+{{- end }}
+
 {{- /* The fields that all pods share. */}}
 {{- define "codis.pod" -}}
 enableServiceLinks: false # service variables would collide with the CODIS_* variables
 automountServiceAccountToken: false
+{{- if kindIs "map" .Values.podSecurityContext }}
+{{- include "codis.securityContext" .Values.podSecurityContext }}
+{{- else }}
 securityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -29,6 +39,7 @@ securityContext:
   fsGroup: 65532
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
+{{- end }}
 {{- range $field := list "serviceAccountName" "imagePullSecrets" "nodeSelector" "tolerations" }}
 {{- with get $.Values $field }}
 {{ $field }}: {{ toJson . }}
@@ -39,10 +50,14 @@ securityContext:
 {{- /* The fields that all containers share. The list of variables comes last, so that the caller can extend it. */}}
 {{- define "codis.container" -}}
 image: {{ .Values.image }}{{ if not (contains ":" (base .Values.image)) }}:{{ .Chart.AppVersion }}{{ end }}
+{{- if kindIs "map" .Values.securityContext }}
+{{- include "codis.securityContext" .Values.securityContext }}
+{{- else }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+{{- end }}
 {{- with .Values.backup.secretName }}
 envFrom: [{secretRef: {name: {{ quote . }}}}]
 {{- end }}
