@@ -401,6 +401,9 @@ func (b *backend) deliver(reply []byte) (writes uint64) {
 	if !q.setup {
 		b.srv.stats.Observe(took, reply)
 	}
+	if q.fallback != fallbackNone && b.fallBackIf(q, isTransient(reply)) {
+		return 0
+	}
 	writes = ackedWrites(q, reply)
 	if took+q.waited >= b.l.slowerThan {
 		b.srv.noteSlow(q)
@@ -467,11 +470,14 @@ func (b *backend) drop(err error) {
 	}
 	why := lossOf(err, sent)
 	for q := b.fifo.pop(); q != nil; q = b.fifo.pop() {
-		q.lost = true
-		q.large = large
 		if !q.setup {
 			b.srv.stats.Lost[why]++
 		}
+		if q.fallback != fallbackNone && b.fallBackIf(q, mayFallBack(q, err)) {
+			continue
+		}
+		q.lost = true
+		q.large = large
 		if b.l.now-q.start+q.waited >= b.l.slowerThan {
 			b.srv.noteSlow(q)
 		}
@@ -505,6 +511,7 @@ func lossOf(err error, sent bool) stats.Loss {
 // check runs on every tick. It aborts a connection that has requests in flight and made no progress for timeout.
 func (b *backend) check(timeout time.Duration) {
 	b.window.tick()
+	b.relieve()
 	if b.state == backendUnrecorded && b.l.now-b.opening >= int64(b.l.table.Limits.HoldDeadline) {
 		b.refuse()
 	}

@@ -16,7 +16,7 @@ func TestFeatureBoundaries(t *testing.T) {
 	t.Parallel()
 	core := strings.Fields("in inPos out unsent conn fifo head tail pause unpause enqueue shelve markDirty writeNow")
 	fset := token.NewFileSet()
-	coreFiles := strings.Fields("backend backend_dial budget drain durable hold huge inflight large lease loop marker operations output request server session window")
+	coreFiles := strings.Fields("backend backend_dial budget drain durable fallback hold huge inflight large lease loop marker operations output request server session window")
 	names, _ := filepath.Glob("*.go")
 	if len(names) <= len(coreFiles) {
 		t.Fatalf("found only %q", names)

@@ -37,10 +37,14 @@ func (s *session) dispatch(args [][]byte, frame []byte) (taken bool) {
 	cmd := command.Lookup(args[0])
 	if cmd == nil || cmd.Subs != nil || !cmd.CheckArity(len(args)) {
 		unlisted := cmd == nil
-		if cmd = s.l.r.commands.Catalog().Find(args); cmd == nil && unlisted && !isNodeCommand(args[0]) && s.l.awaitsCatalog(s) {
+		if cmd = s.l.r.commands.Catalog().Find(args); cmd == nil && unlisted && !isNodeCommand(args[0]) && s.onReplicas == nil && s.l.awaitsCatalog(s) {
 			s.shown = false
 			return false
 		}
+	}
+	if s.onReplicas != nil && s.overtakesReplicaRead(cmd, args) {
+		s.shown = false
+		return s.awaitReplies()
 	}
 	if s.l.r.monitors.Active() && (s.waitsSince == 0 || !s.shown) {
 		s.l.showRequest(s, cmd, args)
@@ -244,11 +248,19 @@ func (s *session) route(cmd *command.Command, args [][]byte, frame []byte) (take
 			return true
 		}
 		srv := l.servers[s.pick(r, cmd)]
+		if srv.role == routing.RoleReplica && cmd.Flags.Has(command.FlagCheck) && len(cmd.Patterns(args)) > 0 {
+			srv = l.servers[r.Master] // the query of forwardSort could not fall back with it
+		}
 		if s.awaitsMaster(srv) {
 			return false
 		}
 		if script != nil {
-			if taken = l.scriptGuard.run(s, script, slot, srv, frame); !taken {
+			if srv.role != routing.RoleReplica {
+				taken = l.scriptGuard.run(s, script, slot, srv, frame)
+			} else {
+				taken = s.runOnReplica(script, slot, srv, frame)
+			}
+			if !taken {
 				l.nextReplica-- // retry on the same server, which is being prepared
 			}
 			return taken
@@ -280,6 +292,12 @@ func (s *session) forwardKeyed(cmd *command.Command, args [][]byte, slot int, sr
 	} else {
 		q = s.forward(cmd, srv, slot, frame)
 	}
+	if srv.role == routing.RoleReplica && q != nil {
+		s.allowFallback(q, fallbackResend, s.l.pool.Append(nil, frame))
+		for _, i := range s.l.keys {
+			s.noteReplicaRead(args[i])
+		}
+	}
 	if keys != nil && q != nil {
 		s.l.tracker.track(s, q, srv, keys)
 	}
@@ -306,6 +324,9 @@ func (s *session) pick(r *routing.Route, cmd *command.Command) int {
 		want = s.l.table.ReadFrom
 	}
 	if want == routing.ReadMaster || cmd.Flags&(command.FlagReadonly|command.FlagMaster) != command.FlagReadonly || s.tracking.broadcasts() {
+		return r.Master
+	}
+	if s.txn.watching() || s.hasDone(stepFallback) { // WATCH would not detect that a value from a replica was already out of date
 		return r.Master
 	}
 	members := r.Replicas

@@ -95,7 +95,7 @@ func (h *hotCache) repeat(s *session, buf []byte) int {
 		return 0
 	}
 	frame := buf[:len(k.Last.Request.Frame)]
-	if s.limited || s.txn.active() || !h.serves(s) || s.reply != replyOn || s.db != k.DB || s.waitsSince != 0 ||
+	if s.limited || s.txn.active() || !h.serves(s) || s.reply != replyOn || s.db != k.DB || s.waitsSince != 0 || s.onReplicas != nil ||
 		l.table.Slots[k.Slot] == nil || !l.leased() || l.sampler.Wait <= 1 || l.r.monitors.Active() {
 		return 0
 	}
@@ -172,6 +172,11 @@ func (h *hotCache) readValue(s *session, key []byte, slot, index int) (hit bool)
 	h.values = h.l.pool.Append(h.values, value.Bytes)
 	h.hits++
 	return true
+}
+
+// missed reports whether the last key that readValue has looked up, at index, is to be cached.
+func (h *hotCache) missed(index int) bool {
+	return len(h.misses) > 0 && h.misses[len(h.misses)-1].index == index
 }
 
 // takeValues returns the hits of an MGET as an array, in a pool buffer.

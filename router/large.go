@@ -123,7 +123,9 @@ func (b *backend) finishSplice(p *poll.Pipe) bool {
 	if !spliceable(q) || q.sess.head != q || q.needsLease && !b.l.leased() {
 		return false
 	}
-	b.pop(p.Len())
+	if b.pop(p.Len()); q.fallback != fallbackNone {
+		b.l.endFallback(q)
+	}
 	b.srv.stats.BytesIn += uint64(p.Len())
 	took := b.l.now - q.start
 	b.srv.stats.Observe(took, nil)

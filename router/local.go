@@ -112,6 +112,9 @@ func (s *session) local(cmd *command.Command, args [][]byte) (taken bool) {
 		now := time.Now()
 		s.respond(cmd, resp.Append(nil, resp.List{strconv.FormatInt(now.Unix(), 10), strconv.Itoa(now.Nanosecond() / 1000)}))
 	case command.LocalReadonly:
+		if s.awaitsReplicaProbes() {
+			return false
+		}
 		s.readFrom = routing.ReadReplica
 		if s.l.table.ReadFrom == routing.ReadNearest {
 			s.readFrom = routing.ReadNearest

@@ -1,8 +1,10 @@
 package router
 
 import (
+	"hash/maphash"
 	"log/slog"
 	"maps"
+	"sync"
 	"time"
 
 	"codis/raftstore/topology"
@@ -73,6 +75,10 @@ type loop struct {
 	warnedAt int64
 	warnings int
 
+	// spareReads holds unused *replicaReads, and keySeed is the seed of their hashes.
+	spareReads sync.Pool
+	keySeed    maphash.Seed
+
 	// clients counts the use by user and client. reportedTraffic is the loop's traffic in bytes when all sessions last reported to it.
 	clients         stats.Clients
 	reportedTraffic uint64
@@ -131,6 +137,7 @@ func (l *loop) initFeatures() {
 	l.tracker.broadcast.l = l
 	l.scriptGuard.l, l.keySampler.l, l.watchGate.l = l, l, l
 	l.splitter.picked = make(map[int]picked)
+	l.keySeed = maphash.MakeSeed()
 }
 
 // post runs f on the loop after the current round's events. It is safe for concurrent use. A stopped loop does not run f.

@@ -46,11 +46,13 @@ type request struct {
 	part   uint16
 	// headLen is the number of valid bytes in logged.bytes, or 0 for a request that the slow log omits.
 	headLen uint8
+	// fallback is set while a replica has the request, and the master could take it over.
+	fallback fallback
 	// expected is the size that the backend's window assumes for the reply, or 0 if it does not count the request.
 	expected int32
 	// join collects the replies of a split request's parts.
 	join *join
-	// reply holds the reply in a pool buffer until it can be sent.
+	// reply holds the reply in a pool buffer until it can be sent. While fallback is set, it holds the encoded request.
 	reply []byte
 	// size is the request's contribution to session.sent. kept is the memory that a blocked or background command holds.
 	size, kept int
@@ -262,6 +264,9 @@ func (f *fifo) peek() *request {
 
 // at returns the ith oldest request.
 func (f *fifo) at(i int) *request { return f.ring[(f.head+i)&(len(f.ring)-1)] }
+
+// set replaces the ith oldest request.
+func (f *fifo) set(i int, q *request) { f.ring[(f.head+i)&(len(f.ring)-1)] = q }
 
 // all yields the requests, oldest first.
 func (f *fifo) all() iter.Seq[*request] {

@@ -105,6 +105,9 @@ type Config struct {
 	// Acked is called when all loops have adopted the given epoch or a newer one, and have no request in flight for the slots
 	// paused in that epoch (SAFETY L3). It must not block, and may be nil.
 	Acked func(epoch uint64)
+	// WatchReplicas, if non-nil, is called before the first READONLY is answered. From then on, SetHealth must report a replica that falls
+	// behind as promptly as with the setting read-from. It may be called more than once.
+	WatchReplicas func()
 	// State, if non-nil, returns the node's latest topology, which may not have reached SetState yet.
 	State func() *topology.State
 	// Propose changes the replicated state, to record flushes and which keys are used together. It may be nil.
@@ -196,6 +199,8 @@ type Router struct {
 	unsettledRename atomic.Bool
 	// hadLease is set once this process has acquired a lease.
 	hadLease atomic.Bool
+	// watchesReplicas is set once Config.WatchReplicas has returned.
+	watchesReplicas atomic.Bool
 	// newLease is signaled each time that it acquires one.
 	newLease chan struct{}
 	// token distinguishes this process's server connections from those of the node's earlier processes.

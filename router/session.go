@@ -79,6 +79,8 @@ type session struct {
 	// pending is the number of pending requests. path selects the server connections that they all use.
 	pending int
 	path    connPath
+	// onReplicas is nil unless a pending request may fall back from a replica to its master.
+	onReplicas *replicaReads
 	// work, if non-nil, starts the session's background command. See inBackground.
 	work func()
 	// replySize is a moving average of the reply sizes, in bytes.

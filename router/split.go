@@ -96,6 +96,8 @@ type piece struct {
 	b    *backend
 	keys int
 	size int // an upper bound for its encoded arguments
+	// onReplica is the piece's request if it goes to a replica.
+	onReplica *request
 }
 
 // split sends one subcommand per server for a multi-key command, and joins the replies in key order. If one server has all keys,
@@ -138,6 +140,9 @@ func (sp *splitter) split(s *session, cmd *command.Command, args [][]byte, frame
 			sp.slots = slots[:0]
 			continue
 		}
+		if hot && l.hot.missed(i-cmd.First) { // the cache would keep a replica's outdated value
+			srv = l.servers[l.table.Slots[slot].Master]
+		}
 		if s.awaitsMaster(srv) {
 			return false
 		}
@@ -170,6 +175,12 @@ func (sp *splitter) split(s *session, cmd *command.Command, args [][]byte, frame
 		l.enterAll(q, slots)
 		q.values *= uint32(pieces[0].keys)
 		pieces[0].b.sendCommand(q, cmd, frame)
+		if pieces[0].b.srv.role == routing.RoleReplica {
+			s.allowFallback(q, fallbackResend, l.pool.Append(nil, frame))
+			for i := cmd.First; i < len(args); i += cmd.Step {
+				s.noteReplicaRead(args[i])
+			}
+		}
 		l.tracker.trackPart(s, q, pieces[0].b, cmd, args, func(int) bool { return true })
 		return true
 	}
@@ -236,6 +247,11 @@ func (sp *splitter) sendPieces(s *session, cmd *command.Command, args [][]byte, 
 		l.tracker.trackPart(s, part, b, cmd, args, func(k int) bool { return int(order[k]) == i })
 		part.values = q.values * uint32(pieces[i].keys)
 		b.beginCommand(part, args[0], pieces[i].keys*cmd.Step, pieces[i].size)
+		if b.srv.role == routing.RoleReplica {
+			head := resp.AppendArray(l.pool.Get(64+len(args[0])+pieces[i].size), 1+pieces[i].keys*cmd.Step)
+			s.allowFallback(part, fallbackResend, resp.AppendBulk(head, args[0]))
+			pieces[i].onReplica = part
+		}
 	}
 	for k, part := range order {
 		b := pieces[part].b
@@ -245,6 +261,10 @@ func (sp *splitter) sendPieces(s *session, cmd *command.Command, args [][]byte, 
 		first := cmd.First + k*cmd.Step
 		for _, arg := range args[first : first+cmd.Step] {
 			b.appendArg(arg)
+			if q := pieces[part].onReplica; q != nil {
+				q.reply = resp.AppendBulk(q.reply, arg)
+				s.noteReplicaRead(arg)
+			}
 		}
 	}
 }

@@ -21,7 +21,7 @@ import (
 
 // Health is the probed state of a server.
 type Health struct {
-	// Usable is set if the server responds, is not loading and, as a replica, is within replica-max-lag.
+	// Usable is set if the server responds, is not loading and, as a replica, is within replica-max-lag and replica-max-delay.
 	Usable bool
 	// Diverged is set when a replica has rejected replicated commands. It is not read from, and WAIT does not count it.
 	Diverged bool
