@@ -57,23 +57,25 @@ type Node struct {
 	// Config is the effective configuration, including the addresses that were actually bound.
 	Config config.Config
 
-	platform   Platform
-	ctx        context.Context // the parent of background work; it carries the network and is never canceled
-	log        *slog.Logger
-	metrics    *prometheus.Registry
-	store      *raftstore.Store
-	router     Proxy
-	prober     *probe.Prober
-	masters    masterDates
-	received   reportCache
-	reported   chan struct{} // signaled when the cached node reports may be outdated
-	leads      atomic.Bool
-	mover      *migrate.Controller
-	promoter   *failover.Controller
-	fleet      *fleet.Controller
-	rotator    *rotation.Rotator
-	configured atomic.Pointer[config.Config] // as of the last reload
-	serving    atomic.Bool                   // set once the router is running
+	platform    Platform
+	ctx         context.Context // the parent of background work; it carries the network and is never canceled
+	log         *slog.Logger
+	metrics     *prometheus.Registry
+	store       *raftstore.Store
+	router      Proxy
+	prober      *probe.Prober
+	masters     masterDates
+	received    reportCache
+	reported    chan struct{} // signaled when the cached node reports may be outdated
+	leads       atomic.Bool
+	sawReadonly atomic.Bool // a client has sent READONLY
+	healthMu    sync.Mutex  // serializes setHealth and setPace, so that the latest input wins
+	mover       *migrate.Controller
+	promoter    *failover.Controller
+	fleet       *fleet.Controller
+	rotator     *rotation.Rotator
+	configured  atomic.Pointer[config.Config] // as of the last reload
+	serving     atomic.Bool                   // set once the router is running
 	// withdrawn is set once the node has announced its shutdown to the others.
 	withdrawn atomic.Bool
 	// certificate is nil if no TLS certificate is configured.
@@ -303,6 +305,7 @@ func (n *Node) startRouter(ctx context.Context, p *config.Ports) error {
 		Clock: n.platform.Clock, LeaseUntil: n.store.LeaseUntil, Acked: ops.Acked,
 		AskNodes: n.store.AskLeaseholders, PollNodes: n.store.PollNodes, Lapsed: n.store.Lapsed, State: n.store.State, Propose: n.store.Propose,
 		TLSListener: p.TLS, OnlyTLS: n.Config.OnlyTLS(), ScriptFile: filepath.Join(n.Config.Dir, "scripts.json"), Colocate: ops.Colocate,
+		WatchReplicas: n.watchReplicas,
 	}
 	if n.Config.TLS.Addr != "" {
 		c.TLS = n.certificate.Config(n.Config.TLS.Clients())
@@ -358,7 +361,7 @@ func (n *Node) startWatcher() {
 			case <-changed:
 				n.adopt()
 			case <-seen:
-				n.router.SetHealth(healthForRouter(n.store.State(), n.prober.Snapshot()))
+				n.setHealth()
 			case <-ctx.Done():
 				return
 			}
@@ -378,7 +381,39 @@ func (n *Node) adopt() {
 	n.masters.record(state, time.Now())
 	n.setPace()
 	n.prober.SetServers(redis.Targets(state))
-	n.router.SetHealth(healthForRouter(state, n.prober.Snapshot()))
+	n.setHealth()
+}
+
+// setHealth passes the latest probe results to the router.
+func (n *Node) setHealth() {
+	n.healthMu.Lock()
+	defer n.healthMu.Unlock()
+	state, seen := n.store.State(), n.prober.Snapshot()
+	health := healthForRouter(state, seen)
+	if n.sawReadonly.Load() || state.Settings.Text("read-from") != "master" {
+		requireCurrent(health, state, seen, time.Now())
+	}
+	n.router.SetHealth(health)
+}
+
+// watchReplicas starts to probe all replicas frequently, because a client has sent READONLY.
+func (n *Node) watchReplicas() {
+	n.sawReadonly.Store(true)
+	n.setPace()
+	n.setHealth()
+}
+
+// requireCurrent marks the replicas as unusable that are not known to be within replica-max-delay.
+func requireCurrent(health map[string]router.Health, s *topology.State, seen map[string]probe.Health, now time.Time) {
+	maxDelay := s.Settings.Duration("replica-max-delay")
+	for _, g := range s.Groups {
+		for _, server := range g.Servers {
+			if h := health[server.Addr]; h.Usable && server.Addr != g.Master && !seen[server.Addr].Current(maxDelay, now) {
+				h.Usable = false
+				health[server.Addr] = h
+			}
+		}
+	}
 }
 
 // handOver transfers leadership to a reachable voter, if there is one. It runs before this node rejects clients, so that the
@@ -398,16 +433,18 @@ func (n *Node) handOver(ctx context.Context) error {
 
 // setPace updates the prober's timeouts and its set of frequently probed servers.
 func (n *Node) setPace() {
+	n.healthMu.Lock()
+	defer n.healthMu.Unlock()
 	state := n.store.State()
 	n.prober.ReadHeartbeats(state.Sites.Primary != "")
-	n.prober.SetPace(probe.PatienceOf(state.Settings), frequentlyProbed(state, n.store.ID(), n.leads.Load()))
+	n.prober.SetPace(probe.PatienceOf(state.Settings), frequentlyProbed(state, n.store.ID(), n.leads.Load() || n.sawReadonly.Load()))
 }
 
 // frequentlyProbed returns a predicate for the servers that a node probes frequently, or nil for all servers. The leader needs the
 // state of every server, and the other voters need to know whether a master is down. A node that reads from replicas or waits for
 // them needs every server too, because it chooses among the replicas. A node at the standby site measures the lag of that site.
-func frequentlyProbed(s *topology.State, id string, leads bool) func(addr string) bool {
-	if leads || s.Settings.Text("read-from") != "master" || s.Settings.Int("durability-replicas") > 0 {
+func frequentlyProbed(s *topology.State, id string, needsAll bool) func(addr string) bool {
+	if needsAll || s.Settings.Text("read-from") != "master" || s.Settings.Int("durability-replicas") > 0 {
 		return nil
 	}
 	frequent := map[string]bool{}

@@ -62,6 +62,9 @@ func (s State) Alive() bool {
 	}
 }
 
+// Measured reports whether the last probe has read the server's INFO. Otherwise the Load and Replication of its Health are out of date.
+func (s State) Measured() bool { return s == StateUp || s == StateLoading || s == StateSyncing }
+
 // LagUnknown is the value of LagBytes if the lag cannot be computed.
 const LagUnknown int64 = -1
 
@@ -110,6 +113,10 @@ type Health struct {
 	Follows string
 	// LagBytes is a replica's lag in bytes of the replication stream, or LagUnknown. It is 0 for a master.
 	LagBytes int64
+	// Delay is how long a replica had at least been missing a write of its master, as of At. It is 0 if the lag is unknown.
+	Delay time.Duration
+	// CurrentAt is the latest time for which a replica is known to have all writes of its master, or zero.
+	CurrentAt time.Time
 	// Heartbeat is the last heartbeat that the server was seen to have. It is read until the server is up, while a replica's link is
 	// down, and from all replicas with Prober.ReadHeartbeats.
 	Heartbeat Heartbeat
@@ -222,6 +229,25 @@ func (h Health) FreshReplica(master string, maxLag int64) bool {
 	return h.State == StateUp && h.Role == redis.RoleReplica && h.LinkUp && !h.Syncing && h.Rejected == 0 &&
 		master != "" && h.Follows == master &&
 		h.LagBytes != LagUnknown && h.LagBytes <= maxLag
+}
+
+// minMaxDelay is the lowest limit on a replica's delay that one probe per second can check.
+const minMaxDelay = 3 * time.Second
+
+// delayLimit returns the age of Health.CurrentAt from which a replica would exceed maxDelay at about the time of the next probe.
+func delayLimit(maxDelay time.Duration) time.Duration {
+	return max(maxDelay, minMaxDelay) - time.Second/2
+}
+
+// Stale reports whether a replica is known to be about maxDelay behind its master, or more. A maxDelay of 0 means no limit.
+func (h Health) Stale(maxDelay time.Duration) bool {
+	return maxDelay > 0 && h.Delay+time.Second >= delayLimit(maxDelay) // the missing write may be one probe older than Delay
+}
+
+// Current reports whether a replica is known to be less than maxDelay behind its master. That requires frequent probes of both. A maxDelay
+// of 0 means no limit.
+func (h Health) Current(maxDelay time.Duration, now time.Time) bool {
+	return maxDelay == 0 || now.Sub(h.CurrentAt) < delayLimit(maxDelay)
 }
 
 // observation is the outcome of one probe.

@@ -200,6 +200,37 @@ func TestComputeLag(t *testing.T) {
 	}
 }
 
+func TestDelayCountsOnlyMissingWrites(t *testing.T) {
+	t.Parallel()
+	start := time.Now()
+	at := func(second int) time.Time { return start.Add(time.Duration(second) * time.Second) }
+	for name, tt := range map[string]struct {
+		// master returns its offset at a time. It is probed every so many seconds, last at second 600.
+		master         func(second int) int
+		every, replica int
+		limit          time.Duration
+		stale, current bool
+	}{
+		"idle master":            {func(int) int { return 7 }, 1, 7, 5 * time.Second, false, true},
+		"first write after idle": {func(s int) int { return s / 600 }, 1, 0, 5 * time.Second, false, true},
+		"4 s behind":             {func(s int) int { return s }, 1, 596, 5 * time.Second, false, true},
+		"5 s behind":             {func(s int) int { return s }, 1, 595, 5 * time.Second, true, false},
+		"no limit":               {func(s int) int { return s }, 1, 0, 0, false, true},
+		"beyond the track":       {func(s int) int { return s }, 1, 0, trackSpan, true, false},
+		"within a long limit":    {func(s int) int { return s }, 1, 400, trackSpan, false, true},
+		"rare probes":            {func(s int) int { return s }, 10, 599, 5 * time.Second, false, false},
+	} {
+		var tr track
+		for s := 0; s <= 600; s += tt.every {
+			tr = tr.after(observation{at: at(s), replication: &redis.Replication{Role: redis.RoleMaster, ReplID: "a", Offset: int64(tt.master(s))}})
+		}
+		h := Health{At: at(600), Replication: redis.Replication{Offset: int64(tt.replica)}}
+		if h.Delay, h.CurrentAt = tr.delayOf(h); h.Stale(tt.limit) != tt.stale || h.Current(tt.limit, h.At) != tt.current {
+			t.Errorf("%s: got a delay of %v, and all writes up to %v", name, h.Delay, h.CurrentAt.Sub(start))
+		}
+	}
+}
+
 // TestMarks checks that a bounded number of marks is kept for the current and the previous replication ID.
 func TestMarks(t *testing.T) {
 	t.Parallel()

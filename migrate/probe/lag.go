@@ -1,20 +1,26 @@
 package probe
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
 	"codis/migrate/redis"
 )
 
-// track holds a master's recent replication offsets, oldest first. It reaches back far enough for replicas that are probed rarely.
+// trackSpan is how far a track reaches back. It is the maximum of the setting replica-max-delay.
+const trackSpan = 5 * time.Minute
+
+// track holds a master's recent replication offsets, oldest first.
 type track struct {
 	replID  string
-	samples []sample // never modified
+	samples []sample // only appended to
 }
 
 type sample struct {
+	// The master had the offset at some time between at and at+rtt.
 	at     time.Time
+	rtt    time.Duration
 	offset int64
 }
 
@@ -26,11 +32,14 @@ func (t track) after(o observation) track {
 	if o.replication.Role != redis.RoleMaster {
 		return track{}
 	}
-	now := sample{at: o.sent(), offset: o.replication.Offset}
+	now := sample{at: o.sent(), rtt: o.rtt, offset: o.replication.Offset}
 	if o.replication.ReplID != t.replID || now.offset < t.last().offset {
 		return track{replID: o.replication.ReplID, samples: []sample{now}}
 	}
-	t.samples = append(slices.Clone(t.samples[max(0, len(t.samples)-slowFactor):]), now)
+	for len(t.samples) > 1 && now.at.Sub(t.samples[1].at) > trackSpan {
+		t.samples = t.samples[1:]
+	}
+	t.samples = append(t.samples, now)
 	return t
 }
 
@@ -63,7 +72,19 @@ func (t track) offsetAt(at time.Time) int64 {
 	return from.offset + int64(float64(at.Sub(from.at))/float64(span)*float64(to.offset-from.offset))
 }
 
-// computeLag sets Follows and LagBytes for every server. The lag is unknown if the observations of a replica and its master are
+// delayOf returns Health.Delay and Health.CurrentAt for a replica. Only offsets count, so an idle master causes no delay.
+func (t track) delayOf(h Health) (delay time.Duration, currentAt time.Time) {
+	missing, _ := slices.BinarySearchFunc(t.samples, h.Offset+1, func(s sample, offset int64) int { return cmp.Compare(s.offset, offset) })
+	if missing > 0 {
+		currentAt = t.samples[missing-1].at
+	}
+	if missing < len(t.samples) {
+		delay = max(0, h.At.Sub(t.samples[missing].at)-t.samples[missing].rtt)
+	}
+	return delay, currentAt
+}
+
+// computeLag sets Follows, LagBytes, Delay and CurrentAt for every server. The lag is unknown if the observations of a replica and its master are
 // more than maxAge apart.
 func computeLag(healths map[string]Health, tracks map[string]track, maxAge time.Duration) {
 	masters := make(map[string]string, len(healths)) // replication ID to address, or "" if two masters have the ID
@@ -86,6 +107,7 @@ func computeLag(healths map[string]Health, tracks map[string]track, maxAge time.
 			master, known := tracks[h.Follows]
 			if age := h.At.Sub(master.last().at); known && h.Follows != "" && age.Abs() <= maxAge {
 				h.LagBytes = max(0, master.offsetAt(h.At)-h.Offset)
+				h.Delay, h.CurrentAt = master.delayOf(h)
 			}
 		}
 		healths[addr] = h

@@ -184,6 +184,8 @@ var definitions = []Setting{
 		Help: "maximum size of a subscriber's unread messages before it is disconnected"},
 	{Name: "read-from", Kind: KindChoice, Default: "master", Choices: []string{"master", "replica", "nearest"},
 		Help: "server of each group that serves reads"},
+	{Name: "replica-max-delay", Since: 11, Kind: KindDuration, Default: "5s", Min: 0, Max: int64(5 * time.Minute),
+		Help: "maximum time by which a replica may be behind its master and still serve reads; values below 3s count as 3s, and 0 disables the limit"},
 	{Name: "replica-max-lag", Kind: KindBytes, Default: "10mb", Min: 0, Max: tib,
 		Help: "maximum replication lag at which a replica still serves reads"},
 	{Name: "restart-guard", Kind: KindBool, Default: "yes",

@@ -77,6 +77,7 @@ var catalog = []Section{{"Nodes and quorum", []Entry{
 		Remedy: "None if it still has the group's data. Otherwise promote a replica"},
 	{Code: "replica-role", Meaning: "A replica reports that it is a master", Remedy: "None; its role is restored automatically"},
 	{Code: "replica-link", Meaning: "A replica is not connected to its master", Remedy: "Check its log", Managed: "If it persists, check that the machines reach each other's server ports"},
+	{Code: "replica-stale", Meaning: "A connected replica is more than `replica-max-delay` behind its master, and serves no reads", Remedy: "Check its load, and the network between it and its master"},
 	{Code: "replica-diverged", Meaning: "A replica rejected replicated commands or lacks keys", Commands: true,
 		Remedy:  "Give it its master's version and modules, then restart it or run CONFIG RESETSTAT on it",
 		Managed: "Install the same version and modules on all machines, then detach it to have it replaced"},

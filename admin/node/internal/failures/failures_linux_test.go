@@ -2,9 +2,11 @@
 package failures_test
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
+	"net"
 	"strings"
 	"sync"
 	"syscall"
@@ -28,6 +30,9 @@ type failure struct {
 	quick bool
 	// failsOver permits the loss of writes that were not replicated. keepsJobs forbids the loss of jobs, even with an error.
 	failsOver, keepsJobs bool
+	// readFrom is the setting read-from, if not master. keepsReads forbids errors for reads that a replica may serve.
+	readFrom   string
+	keepsReads bool
 	// run injects the failure, checks what must work meanwhile, and repairs it.
 	run func(c *cluster)
 }
@@ -48,7 +53,7 @@ var failures = []failure{
 		c.await("rounds", 3, needsNoReplica)
 		c.master.Continue(c.T)
 	}},
-	{name: "master dies", failsOver: true, run: func(c *cluster) {
+	{name: "master dies", readFrom: "replica", failsOver: true, run: func(c *cluster) {
 		c.master.Kill()
 		c.await("rounds", 3, needsNoReplica)
 		c.master.Restart(c.T)
@@ -64,15 +69,39 @@ var failures = []failure{
 		c.master.Restart(c.T)
 		c.replica.Restart(c.T)
 	}},
-	{name: "replica dies", keepsJobs: true, run: func(c *cluster) {
+	{name: "replica dies", readFrom: "replica", keepsJobs: true, keepsReads: true, run: func(c *cluster) {
+		c.awaitReplicaReads()
+		c.replica.Pause(c.T) // so that reads are in flight
+		c.await("attempts", 1, func(w *worker) bool { return w.name == "keyless" })
 		c.replica.Kill()
 		c.await("rounds", 3, needsNoReplica)
 		c.replica.Restart(c.T)
 	}},
-	{name: "switchover", keepsJobs: true, run: func(c *cluster) {
+	{name: "replication link drops packets", keepsJobs: true, keepsReads: true, run: func(c *cluster) {
+		link := nodetest.FreeAddr(c.T)
+		nodetest.Must(c.T, c.net.Proxy("master", link, c.master.Addr))
+		host, port, _ := net.SplitHostPort(link)
+		c.replica.Do(c.T, "REPLICAOF", host, port)
+		c.replica.WaitLinked(c.T)
+		c.set("replica-max-delay 3s")
+		c.awaitReplicaReads()
+		defer c.net.Apply(wire.Fault{Kind: wire.Freeze, To: "master"})()
+		key := resptest.Tag(0) + "fresh"
+		nodetest.Do(c, c.nodes[0].Addr, "SET", key, "new")
+		nodetest.AwaitWarning(c.T, c.nodes[2].Addr, "replica-stale", c.replica.Addr)
+		for _, n := range c.nodes { // only one has had a READONLY client
+			client := nodetest.DialNode(c.T, n.Addr)
+			nodetest.MustDo(c.T, client, "READONLY")
+			resptest.WaitFor(c.T, "the new value", func() bool { return nodetest.MustDo(c.T, client, "GET", key).Text() == "new" })
+		}
+		if info := c.replica.Do(c.T, "INFO", "replication"); !strings.Contains(info, "master_link_status:up") {
+			c.Errorf("the replica has noticed the fault:\n%s", info)
+		}
+	}},
+	{name: "switchover", readFrom: "nearest", keepsJobs: true, run: func(c *cluster) {
 		nodetest.Promote(c.T, c.nodes[0].Addr, c.replica.Addr)
 	}},
-	{name: "machine loses power", failsOver: true, run: func(c *cluster) {
+	{name: "machine loses power", readFrom: "nearest", failsOver: true, run: func(c *cluster) {
 		c.set("backend-timeout 2s busy-after 4s")
 		c.master.Pause(c.T) // its connections are not reset
 		nodetest.Must(c.T, lab.PowerOff(c.nodes[2]))
@@ -81,7 +110,7 @@ var failures = []failure{
 		c.master.Restart(c.T)
 		nodetest.Must(c.T, c.nodes[2].Start(c.Context()))
 	}},
-	{name: "lease lost", quick: true, run: func(c *cluster) {
+	{name: "lease lost", readFrom: "nearest", quick: true, run: func(c *cluster) {
 		defer c.net.Apply(wire.Fault{Kind: wire.Freeze})()
 		c.await("errors", 3, func(w *worker) bool { return w.name == "MULTI" })
 	}},
@@ -203,12 +232,20 @@ func newCluster(t *testing.T, f failure) *cluster {
 	mu.Unlock()
 	c.net.Apply(wire.Fault{Kind: wire.Reset})() // the earlier connections have no known origin
 	c.set("down-after 1s busy-after 1h drain-delay 0 lease " + map[bool]string{true: "15s", false: "3s"}[f.keepsJobs])
+	c.set("read-from " + cmp.Or(f.readFrom, "master"))
 	nodetest.Retry(t, c.nodes[0].Addr, "ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all")
 	return c
 }
 
 func (c *cluster) set(settings string) {
 	nodetest.Retry(c, c.nodes[0].Addr, strings.Fields("CODIS.CONFIG SET "+settings)...)
+}
+
+// awaitReplicaReads waits until the workers read from the replica of group 1.
+func (c *cluster) awaitReplicaReads() {
+	calls := func() string { return resp.ParseInfo(c.replica.Do(c.T, "INFO", "commandstats"))["cmdstat_lindex"] }
+	before := calls()
+	resptest.WaitFor(c.T, "a read from the replica", func() bool { return calls() != before })
 }
 
 // startWorkers starts a client in each state for each group.

@@ -28,6 +28,13 @@ const (
 var states = []state{
 	{name: "pipeline", round: func(w *worker) { w.wrote(w.do("LLEN $K; PING; RPUSH $K $N")) }},
 	{name: "both groups", round: func(w *worker) { w.wrote(w.do("GET $F; MGET $F $K; DBSIZE; RPUSH $K $N")) }},
+	{name: "READONLY", round: func(w *worker) {
+		if w.isNew {
+			w.do("READONLY")
+		}
+		w.readBeforeWrite()
+	}},
+	{name: "read-from", round: (*worker).readBeforeWrite},
 	{name: "keyless", round: func(w *worker) { w.do("EVAL return(1) 0"); w.do("PUBSUB NUMPAT") }},
 	{name: "MULTI", round: func(w *worker) { w.do("MULTI; LLEN $K; RPUSH $K $N"); w.wrote(w.do("EXEC")) }},
 	{name: "WATCH", round: func(w *worker) {
@@ -102,6 +109,22 @@ var states = []state{
 	}},
 	{name: "tracking", protocol: resp.RESP3, round: track("")},
 	{name: "tracking BCAST", protocol: resp.RESP3, round: track("BCAST PREFIX $K")},
+}
+
+// readBeforeWrite pipelines reads that a replica may serve, and a write that they must not see.
+func (w *worker) readBeforeWrite() {
+	w.send("LINDEX $K -1; MGET $F $K; EVAL_RO return(redis.call('lindex',KEYS[1],-1)) 1 $K; LINDEX $K -1; RPUSH $K $N")
+	for range 4 {
+		reply := w.receive()
+		if w.note(reply.Err()); reply.Err() != nil && w.c.failure.keepsReads {
+			w.errorf("a read has failed although its master is healthy")
+		} else if reply.Text() == strconv.Itoa(w.n) {
+			w.errorf("a read has seen a later write")
+		}
+	}
+	reply := w.receive()
+	w.note(reply.Err())
+	w.wrote(reply)
 }
 
 var jobName = regexp.MustCompile(`job(\d+)`)
