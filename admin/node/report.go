@@ -286,11 +286,11 @@ func (n *Node) serverStats() (list []api.ServerFigures) {
 		for _, server := range g.Servers {
 			h := seen[server.Addr]
 			f := api.ServerFigures{Addr: server.Addr, Group: id, Master: server.Addr == g.Master, Moving: moving[id], Lag: math.NaN()}
-			if h.State.Alive() && h.Memory >= 0 {
+			if h.State.Measured() && h.Memory >= 0 {
 				f.At, f.Ops, f.Clients, f.Memory, f.MaxMemory = h.Told, float64(h.OpsPerSecond), float64(h.Clients), float64(h.Memory), float64(h.MaxMemory)
 				f.Evicted, f.Hits, f.Misses, f.CPU = float64(h.Evicted), float64(h.Hits), float64(h.Misses), h.CPU
 			}
-			if h.LagBytes != probe.LagUnknown {
+			if h.State.Measured() && h.LagBytes != probe.LagUnknown {
 				f.Lag = float64(h.LagBytes)
 			}
 			list = append(list, f)

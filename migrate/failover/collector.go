@@ -33,8 +33,8 @@ var (
 	memoryDesc       = describe("server_memory_bytes", "Memory used by the server; absent if unknown.", ofServer)
 	maxMemoryDesc    = describe("server_memory_limit_bytes", "The server's maxmemory; 0 if unlimited.", ofServer)
 	evictedDesc      = describe("server_evicted_keys_total", "Total keys evicted since the server started.", ofServer)
-	opsDesc          = describe("server_ops_per_second", "Commands per second as reported by the server, including the cluster's own commands.", ofServer)
-	connectionsDesc  = describe("server_clients", "Number of client connections to the server.", ofServer)
+	opsDesc          = describe("server_ops_per_second", "Commands per second as reported by the server, including the cluster's own commands; absent if unknown.", ofServer)
+	connectionsDesc  = describe("server_clients", "Number of client connections to the server; absent if unknown.", ofServer)
 	hitsDesc         = describe("server_keyspace_hits_total", "Total keyspace hits since the server started.", ofServer)
 	missesDesc       = describe("server_keyspace_misses_total", "Total keyspace misses since the server started.", ofServer)
 	cpuDesc          = describe("server_cpu_seconds_total", "Total CPU time since the server started.", ofServer)
@@ -90,7 +90,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 			}
 			isMaster := server.Addr == g.Master
 			out.server(h, isMaster, now, server.Addr, label)
-			if keys := h.Keys; keys >= 0 {
+			if keys := h.Keys; keys >= 0 && h.State.Measured() {
 				out.gauge(keysDesc, float64(keys), server.Addr, label)
 			}
 			out.gauge(unfitDesc, number(h.Unfit() != ""), server.Addr, label)
@@ -129,6 +129,12 @@ func (out metrics) server(h probe.Health, isMaster bool, now time.Time, labels .
 		out.gauge(certificateDesc, float64(max(0, h.CertificateExpiry.Unix())), labels...)
 		out.gauge(probeDesc, h.RTT.Seconds(), labels...)
 	}
+	if !isMaster {
+		out.gauge(linkDesc, number(h.LinkUp && h.State.Measured()), labels...)
+	}
+	if !h.State.Measured() {
+		return
+	}
 	if h.Memory >= 0 {
 		out.gauge(memoryDesc, float64(h.Memory), labels...)
 		out.gauge(maxMemoryDesc, float64(h.MaxMemory), labels...)
@@ -142,11 +148,8 @@ func (out metrics) server(h probe.Health, isMaster bool, now time.Time, labels .
 	if h.Durable != redis.DurableUnknown {
 		out.gauge(persistentDesc, number(h.Durable == redis.DurableYes), labels...)
 	}
-	if !isMaster {
-		out.gauge(linkDesc, number(h.LinkUp), labels...)
-		if h.LagBytes != probe.LagUnknown {
-			out.gauge(lagDesc, float64(h.LagBytes), labels...)
-		}
+	if !isMaster && h.LagBytes != probe.LagUnknown {
+		out.gauge(lagDesc, float64(h.LagBytes), labels...)
 	}
 }
 

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -80,5 +81,18 @@ func TestCollector(t *testing.T) {
 	got = gathered(t, registry)
 	if got["codis_group_master_up 7"] != 0 || got["codis_server_down 7 "+m.Addr] != 1 || got["codis_server_silent_seconds 7 "+m.Addr] <= 0 {
 		t.Errorf("the killed master: %v", got)
+	}
+	r.Kill()
+	probetest.WaitState(t, p, r.Addr, probe.StateDown)
+	got = gathered(t, registry)
+	for name := range strings.FieldsSeq("memory_bytes memory_limit_bytes ops_per_second clients keys cpu_seconds_total evicted_keys_total persistent lag_bytes") {
+		for _, addr := range []string{m.Addr, r.Addr} {
+			if v, ok := got["codis_server_"+name+" 7 "+addr]; ok {
+				t.Errorf("the killed server %s has %s %v", addr, name, v)
+			}
+		}
+	}
+	if v, ok := got["codis_server_link_up 7 "+r.Addr]; !ok || v != 0 {
+		t.Errorf("the killed replica's link: got %v (%v), want 0", v, ok)
 	}
 }
