@@ -157,7 +157,8 @@ func (c *collector) replica(g topology.Group, h probe.Health) {
 		if c.managed(h.Addr) {
 			p.Remedy = Advise("it reconnects automatically; if this persists, check that its machine can reach %s", g.Master)
 		}
-	case h.Follows == g.Master && !g.Remote(h.Addr) && h.Stale(c.State.Settings.Duration("replica-max-delay")):
+	case g.Remote(h.Addr) && c.State.Settings.Text("read-from") == "master": // standby-lag covers it
+	case h.Follows == g.Master && h.Stale(c.State.Settings.Duration("replica-max-delay")):
 		p.Code, p.Cause = "replica-stale", name+" is further behind its master than replica-max-delay allows, so it serves no reads"
 		p.Evidence = []string{fmt.Sprintf("its link is up, but a failover to it would lose the writes of at least the last %v", h.Delay.Round(time.Second))}
 		p.Remedy = Advise("check its load, and the network between it and %s", g.Master)

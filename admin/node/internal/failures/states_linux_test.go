@@ -115,9 +115,8 @@ var states = []state{
 func (w *worker) readBeforeWrite() {
 	w.send("LINDEX $K -1; MGET $F $K; EVAL_RO return(redis.call('lindex',KEYS[1],-1)) 1 $K; LINDEX $K -1; RPUSH $K $N")
 	for range 4 {
-		reply := w.receive()
-		if w.note(reply.Err()); reply.Err() != nil && w.c.failure.keepsReads {
-			w.errorf("a read has failed although its master is healthy")
+		if reply := w.receive(); reply.Err() != nil && w.c.failure.keepsReads {
+			w.errorf("a read has failed although its master is healthy: %v", reply.Err())
 		} else if reply.Text() == strconv.Itoa(w.n) {
 			w.errorf("a read has seen a later write")
 		}

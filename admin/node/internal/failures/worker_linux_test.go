@@ -175,14 +175,14 @@ func (w *worker) audit() {
 	}
 	runs := map[string]int{}
 	nodetest.WaitFor(w.c, "the data", func() error {
-		replies, err := nodetest.DialNode(w.c, w.addr()).Pipeline(w.c.Context(), w.parse("SELECT "+cmp.Or(w.db, "0")+"; LRANGE $K 0 -1")...)
+		replies, err := nodetest.DialNode(w.c, w.addr()).Pipeline(w.c.Context(), w.parse("SELECT "+cmp.Or(w.db, "0")+"; READWRITE; LRANGE $K 0 -1")...)
 		if err != nil {
 			return err
 		}
-		for _, n := range replies[1].Strings() {
+		for _, n := range replies[2].Strings() {
 			runs[n]++
 		}
-		return replies[1].Err()
+		return replies[2].Err()
 	})
 	for n, acknowledged := range w.outcomes {
 		if runs[n] > 1 || runs[n] == 1 && !acknowledged || runs[n] == 0 && acknowledged && !(f.failsOver && w.group == 1) {
