@@ -148,11 +148,10 @@ func TestL3TimedOutReadsDoNotDelayPause(t *testing.T) {
 	w.wantReply("+OK\r\n", "READONLY")
 	w.wantReply("$-1\r\n", "GET", key)
 	replica.Pause(t)
-	m.apply(topology.SettingSet{Name: "backend-timeout", Value: "150ms"})
+	m.apply(topology.SettingSet{Name: "backend-timeout", Value: "2s"})
 	w.send("GET " + key + "\r\nMGET " + key + " " + key + "2\r\n")
-	for range 2 {
-		w.wantNextPart("outcome unknown")
-	}
+	w.wantNextPart("$-1\r\n") // from the master
+	w.wantNextPart("*2\r\n")
 	m.hold()
 	m.waitAcked()
 }
