@@ -70,6 +70,7 @@ func (ld *leadership) lead(ctx context.Context) {
 	term := ld.raft.CurrentTerm()
 	ld.logLeadership(slog.LevelInfo, "this node became the leader", "term", term)
 	defer func() { ld.logLeadership(slog.LevelInfo, "this node is no longer the leader", "term", term) }()
+	ld.transport.campaign.won()
 	ld.events.resetUnreachable()
 	// Deferred calls run in reverse order, so lease granting stops before lead waits for the work goroutine.
 	var work sync.WaitGroup
@@ -277,7 +278,7 @@ func (ld *leadership) transfer(ctx context.Context, id string) error {
 var errDiskSlow = errors.New("writes to its Raft log are slow")
 
 // fasterVoter returns a voter that should lead because only this node's disk is slow, or "". The other voters must be able to elect it
-// alone. Storing a vote, or a new term after pending entries, can take a slow node longer than its lease lasts.
+// alone. Storing a new term after pending entries can take a slow node longer than its lease lasts.
 func (ld *leadership) fasterVoter() string {
 	if !ld.logs.slow() {
 		return ""

@@ -1,12 +1,10 @@
 package raftstore
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
 	"path/filepath"
-	"runtime"
 	"sync/atomic"
 	"time"
 
@@ -16,7 +14,7 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 )
 
-// logStore stores Raft's log, term and vote, and detects writes that hang or fail.
+// logStore stores Raft's log and term, and detects writes that hang or fail.
 type logStore struct {
 	*raftboltdb.BoltStore
 	limit time.Duration
@@ -26,8 +24,6 @@ type logStore struct {
 	began atomic.Int64
 	// termPending is the time of the first attempt to store a new term in Unix nanoseconds, or 0 once it is stored.
 	termPending atomic.Int64
-	// termTurn has one slot, which is taken while a term is being stored.
-	termTurn chan struct{}
 	// slowWrites counts consecutive writes that took longer than slowAfter.
 	slowWrites atomic.Int64
 	slowAfter  time.Duration
@@ -46,7 +42,7 @@ type logStore struct {
 	log       *slog.Logger
 }
 
-// openLogs opens the named log file in cfg.Dir. Closing the closing channel aborts the retries in SetUint64; the channel may be nil
+// openLogs opens the named log file in cfg.Dir. Closing the closing channel aborts the retries in storeTerm; the channel may be nil
 // if no term will be written.
 func openLogs(cfg Config, name string, closing <-chan struct{}) (*logStore, error) {
 	path := filepath.Join(cfg.Dir, name)
@@ -67,7 +63,7 @@ func openLogs(cfg Config, name string, closing <-chan struct{}) (*logStore, erro
 	}
 	l := &logStore{
 		BoltStore: store, slowAfter: cfg.ElectionTimeout / 2, limit: cfg.DiskTimeout, rest: restAfterRefusal * cfg.ElectionTimeout,
-		termTurn: make(chan struct{}, 1), closing: closing, log: cfg.Logger,
+		closing: closing, log: cfg.Logger,
 	}
 	if cfg.BeforeWrite != nil {
 		l.before.Store(&cfg.BeforeWrite)
@@ -86,7 +82,7 @@ func (l *logStore) noteAppended(entry *raft.Log) {
 }
 
 // restAfterRefusal is the number of election timeouts for which a node does not stand for election after a failed write. A node
-// with a full disk could otherwise win, since storing a vote needs less space than an entry. The pause is limited because every
+// with a full disk could otherwise win, since storing a term needs less space than an entry. The pause is limited because every
 // node's disk may have been full.
 const restAfterRefusal = 5
 
@@ -112,44 +108,6 @@ func (l *logStore) slow() bool { return l.slowWrites.Load() >= 3 }
 // unfit reports whether the last write failed recently enough that this node must not stand for election.
 func (l *logStore) unfit() bool {
 	return l.refusal() != nil && time.Now().UnixNano()-l.refused.Load() < int64(l.rest)
-}
-
-// termKey is the key under which Raft stores its term.
-var termKey = []byte("CurrentTerm")
-
-// termRetry is the interval between attempts to store a term.
-const termRetry = 100 * time.Millisecond
-
-// SetUint64 implements raft.StableStore. Raft panics if it cannot store its term, so this method retries until the disk has space,
-// and peers see a stalled node. Continuing without the term would be unsafe: the node could follow an older leader after a restart.
-// On shutdown, the calling goroutine exits here, before Raft can act on the term.
-func (l *logStore) SetUint64(key []byte, value uint64) error {
-	if bytes.Equal(key, termKey) {
-		// A new leader's heartbeats and entries arrive concurrently, and each would write the same term.
-		l.termTurn <- struct{}{}
-		defer func() { <-l.termTurn }()
-		// NewRaft stores the term that it has just read. With a full disk, Open would then neither return nor stop.
-		if stored, _ := l.GetUint64(key); stored == value {
-			return nil
-		}
-		l.termPending.CompareAndSwap(0, time.Now().UnixNano())
-	}
-	for {
-		err := l.write(func() error { return l.BoltStore.SetUint64(key, value) })
-		if err == nil {
-			l.termPending.Store(0)
-			return nil
-		}
-		l.note(err)
-		if !bytes.Equal(key, termKey) {
-			return err
-		}
-		select {
-		case <-time.After(termRetry): // poll, since nothing signals that disk space was freed
-		case <-l.closing:
-			runtime.Goexit()
-		}
-	}
 }
 
 // StoreLog implements raft.LogStore.

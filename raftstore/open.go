@@ -179,13 +179,17 @@ func (s *Store) startRaft(hasLog bool) error {
 	if err != nil {
 		return err
 	}
-	s.transport = s.newTransport()
+	terms, err := newTermStore(s.logs)
+	if err != nil {
+		return err
+	}
+	s.transport = s.newTransport(terms)
 	logs := &earlyLog{LogCache: cache, fsm: s.fsm}
-	if s.raft, err = raft.NewRaft(s.raftConfig(), s.fsm, logs, s.logs, s.logs.snapshots, s.transport); err != nil {
+	if s.raft, err = raft.NewRaft(s.raftConfig(), s.fsm, logs, terms, s.logs.snapshots, s.transport); err != nil {
 		return errors.Join(fmt.Errorf("start raft in %s: %w", s.cfg.Dir, err), s.transport.Close())
 	}
 	s.transport.raft.Store(s.raft)
-	s.spawn(func() { s.transport.receive(s.ctx) })
+	s.spawn(s.transport.receive)
 	s.peers.addresses.learnLog(s.logs) // after Raft has restored the snapshot
 	s.stopRaft = sync.OnceValue(s.raft.Shutdown)
 	s.saver.progress = func() logMark { return logMark{Term: s.raft.CurrentTerm(), Committed: s.raft.CommitIndex()} }
@@ -289,7 +293,7 @@ func (s *Store) newRaftLogger() hclog.Logger {
 		quiet: func() bool { return s.ctx.Err() != nil || !s.local.joined.Load() }}
 }
 
-func (s *Store) newTransport() *transport {
+func (s *Store) newTransport(terms *termStore) *transport {
 	t := &transport{
 		NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Logger:  s.newRaftLogger(),
@@ -301,12 +305,16 @@ func (s *Store) newTransport() *transport {
 			Timeout:                 s.cfg.PeerTimeout,
 			MsgpackUseNewTimeFormat: true,
 		}),
-		stalled: s.logs.stalled, unfit: s.logs.unfit, slow: s.logs.slow, contacts: &s.peers.contacts, requests: make(chan raft.RPC),
+		stalled: s.logs.stalled, unfit: s.logs.unfit, terms: terms, contacts: &s.peers.contacts, requests: make(chan raft.RPC), closing: s.ctx.Done(),
 		remoteLearner: func(id string) bool {
 			nodes := s.state().Nodes
 			n, member := nodes[id]
 			return member && !n.Voter && n.Site != nodes[s.self.ID].Site
 		},
+	}
+	t.campaign = &campaign{
+		timeout: s.cfg.ElectionTimeout, peerTimeout: s.cfg.PeerTimeout, voteTimeout: 2 * s.cfg.DiskTimeout,
+		raft: t.raft.Load, backers: map[raft.ServerID]uint64{},
 	}
 	t.commits.send = func(id raft.ServerID, m *raft.AppendEntriesRequest) {
 		if !t.stalled() { // best effort: Raft resends the commit index later

@@ -186,7 +186,7 @@ func TestLeaseCountsFromRequest(t *testing.T) {
 	}
 }
 
-// TestMutants checks that tests detect violations of the assumptions documented on lease.Ledger.
+// TestMutants checks that tests detect violations of the assumptions documented on lease.Ledger and termStore.
 func TestMutants(t *testing.T) {
 	t.Parallel()
 	resptest.Mutants(t, []resptest.Mutant{
@@ -204,6 +204,12 @@ func TestMutants(t *testing.T) {
 			Caught: []string{"-test.run=TestTermNeedsAMajorityOfVoters"}},
 		{Name: "a lease ignores a committed command", File: "readindex.go", Old: "entry.Type == raft.LogCommand", New: "entry.Type == raft.LogCommand && !MUTANT",
 			Caught: []string{"-test.run=TestLeaseWaitsForCommittedCommands"}},
+		{Name: "a heartbeat overtakes a vote", File: "term.go", Old: "s.term.Load() != term", New: "!MUTANT && s.term.Load() != term",
+			Caught: []string{"-test.run=TestHeartbeatDoesNotLowerTheTerm"}},
+		{Name: "a restart forgets a vote", File: "term.go", Old: "voteTerm: max(term, voteTerm)", New: "voteTerm: zeroIf(MUTANT, max(term, voteTerm))",
+			Caught: []string{"-test.run=TestRestartedNodeDoesNotVoteTwice"}},
+		{Name: "a term is stored without a vote", File: "term.go", Old: "b.Put(candidateKey, unknownCandidate)", New: "b.Put(candidateKey, zeroIf(MUTANT, unknownCandidate))",
+			Caught: []string{"-test.run=TestDowngradedNodeDoesNotVoteTwice"}},
 	})
 }
 

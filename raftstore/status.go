@@ -91,6 +91,13 @@ type NodeLease struct {
 // current one is stalled. It returns nil for a working disk, and does not block.
 func (s *Store) DiskError() error { return s.logs.failure() }
 
+// StoredTerm reads the Raft term from the disk, and returns it with the incarnation of the directory. The term of an incarnation never
+// decreases.
+func (s *Store) StoredTerm() (incarnation string, term uint64, err error) {
+	term, err = s.logs.GetUint64(termKey)
+	return s.self.Incarnation, term, err
+}
+
 // ChangeDelay estimates, on the leader, how long a change takes to commit and reach every node with a lease. It returns 0 if that is
 // less than one slow write.
 func (s *Store) ChangeDelay() time.Duration {

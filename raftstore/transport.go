@@ -52,9 +52,9 @@ type transport struct {
 	*raft.NetworkTransport
 	stalled func() bool
 	// unfit reports whether this node must not stand for election; see logStore.unfit.
-	unfit func() bool
-	// slow reports whether this node's disk is slow; see logStore.slow.
-	slow func() bool
+	unfit    func() bool
+	terms    *termStore
+	campaign *campaign
 	// remoteLearner reports whether a node is a learner at another site.
 	remoteLearner func(id string) bool
 	// contacts records the outcome of messages to other nodes.
@@ -65,35 +65,41 @@ type transport struct {
 	committed broadcast
 	// requests carries incoming requests to Raft; see receive.
 	requests chan raft.RPC
+	// closing is closed when the store shuts down.
+	closing <-chan struct{}
 }
 
 // Consumer implements raft.Transport.
 func (t *transport) Consumer() <-chan raft.RPC { return t.requests }
 
-// receive passes incoming requests to Raft until ctx ends.
-func (t *transport) receive(ctx context.Context) {
+// receive passes incoming requests to Raft until the store shuts down.
+func (t *transport) receive() {
 	for {
 		select {
 		case rpc := <-t.NetworkTransport.Consumer():
 			switch request := rpc.Command.(type) {
 			case *raft.RequestPreVoteRequest:
-				t.vouchFor(&request.RPCHeader)
-			case *raft.RequestVoteRequest:
-				// A vote takes three writes, during which this node would lose its lease. If the vote is needed, a normal election follows.
-				if request.LeadershipTransfer && t.slow() {
-					rpc.Respond(nil, errDiskSlow)
+				// An election is in progress. Raft would grant the pre-vote, and the rival would split the votes or depose the winner.
+				if t.terms.logs.termPending.Load() != 0 || t.campaign.awaitsVotes() {
+					rpc.Respond(&raft.RequestPreVoteResponse{Term: request.Term}, nil)
 					continue
 				}
 				t.vouchFor(&request.RPCHeader)
+			case *raft.RequestVoteRequest:
+				t.vouchFor(&request.RPCHeader)
 			}
-			select {
-			case t.requests <- rpc:
-			case <-ctx.Done():
-				return
-			}
-		case <-ctx.Done():
+			t.enqueue(rpc)
+		case <-t.closing:
 			return
 		}
+	}
+}
+
+// enqueue passes a request to Raft's main loop.
+func (t *transport) enqueue(rpc raft.RPC) {
+	select {
+	case t.requests <- rpc:
+	case <-t.closing:
 	}
 }
 
@@ -109,13 +115,20 @@ func (t *transport) vouchFor(candidate *raft.RPCHeader) {
 
 // SetHeartbeatHandler implements raft.Transport. It rejects heartbeats while a write hangs. Otherwise their handlers would block
 // too, and the leader would open a new connection for each.
+//
+// handle runs concurrently with Raft's main loop, and would overwrite a term that the loop is storing. It therefore gets only the
+// heartbeats of the current term, and the loop gets the others.
 func (t *transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
 		if t.stalled() {
 			rpc.Respond(nil, errDiskStalled)
 			return
 		}
-		handle(rpc)
+		r, term := t.raft.Load(), rpc.Command.(*raft.AppendEntriesRequest).Term
+		handled := r != nil && r.CurrentTerm() == term && t.terms.duringTerm(term, func() { handle(rpc) })
+		if !handled {
+			t.enqueue(rpc)
+		}
 	})
 }
 
@@ -146,6 +159,9 @@ func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 		return errDiskRefuses
 	}
 	err := retryStale(func() error { return t.NetworkTransport.RequestPreVote(id, target, args, resp) })
+	if err == nil && resp.Granted {
+		t.campaign.preVoteGranted(id, args.Term)
+	}
 	t.contacts.note(id, err, nil)
 	return err
 }
@@ -155,7 +171,9 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 	if t.unfit() {
 		return errDiskRefuses
 	}
-	err := retryStale(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
+	err := t.campaign.requestVote(id, args, func() error {
+		return retryStale(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
+	})
 	t.contacts.note(id, err, nil)
 	return err
 }
