@@ -113,6 +113,9 @@ func (w *world) inject(step Step, r *rand.Rand) {
 			ends = append(ends, v.faults.begin())
 		}
 		ends = append(ends, f.begin(v))
+		if step.Outage > 0 {
+			w.awaitLeases(v.machine, time.Duration(step.Outage)*time.Millisecond)
+		}
 		w.active.Go(func() {
 			time.Sleep(lasts)
 			w.note("end of %s %s", step.Do, v.name)

@@ -37,6 +37,18 @@ func (w *world) checkLease(m *machine, x *proxy, leasedAt *time.Time) {
 	}
 }
 
+// awaitLeases checks that all nodes but the victim of a fault have a lease once the limit has passed.
+func (w *world) awaitLeases(victim *machine, limit time.Duration) {
+	w.active.Go(func() {
+		time.Sleep(limit)
+		for _, m := range w.originals {
+			if x := locked(w, m.proxy); m != victim && (x == nil || !x.UsersConfirmed()) {
+				w.violate("outage", "node %s has no lease %v after the fault of %s", m.name, limit, victim.name)
+			}
+		}
+	})
+}
+
 // awaitPromotion checks that a promotion ends in time if its candidate and the leader are healthy.
 func (w *world) awaitPromotion(g topology.Group) {
 	began, leader := time.Now(), w.leader

@@ -57,6 +57,8 @@ type machine struct {
 	skew, syncDelay    atomic.Int64
 	// stalled blocks the node's writes to its disk, and full fails those of the servers.
 	stalled, full atomic.Bool
+	// terms has the last stored Raft term of each incarnation.
+	terms map[string]uint64
 }
 
 type nodeProcess struct {
@@ -206,10 +208,12 @@ func (m *machine) startNode() {
 func (m *machine) runNode(ctx context.Context, p *nodeProcess, cfg config.Config) error {
 	// Lease clocks have arbitrary origins, and differ in their rate by up to 2%.
 	booted, origin, rate := time.Now(), rand.Int64N(1e15)+1e12, 0.99+rand.Float64()/50
+	var store atomic.Pointer[raftstore.Store]
 	platform := node.Platform{
 		Network: p.Process, Launcher: launcher{m, p}, PollFiles: true,
 		Clock: func() int64 { return origin + int64(rate*float64(time.Since(booted))) },
 		BeforeWrite: func() error {
+			m.checkTerm(store.Load())
 			// A write of the Raft log calls fsync twice.
 			for delay := 200*time.Microsecond + 2*time.Duration(m.syncDelay.Load()); ctx.Err() == nil; delay = time.Second {
 				select {
@@ -235,6 +239,8 @@ func (m *machine) runNode(ctx context.Context, p *nodeProcess, cfg config.Config
 	if err != nil {
 		return err
 	}
+	store.Store(n.Store())
+	m.checkTerm(n.Store())
 	m.w.do(func() { m.failure = nil })
 	select {
 	case <-ctx.Done():
@@ -243,7 +249,26 @@ func (m *machine) runNode(ctx context.Context, p *nodeProcess, cfg config.Config
 	closing, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	failure := n.Store().Err()
+	m.checkTerm(n.Store())
 	return errors.Join(failure, n.Close(closing))
+}
+
+// checkTerm checks that the stored term has not decreased. It is called without the mutex, before each write and at each start and
+// stop. The store is nil while the node starts.
+func (m *machine) checkTerm(s *raftstore.Store) {
+	if s == nil {
+		return
+	}
+	m.w.do(func() {
+		incarnation, term, err := s.StoredTerm()
+		if err != nil { // a new node has no term
+			return
+		}
+		if last := m.terms[incarnation]; term < last {
+			m.w.violate("term", "node %s has stored term %d after term %d", m.name, term, last)
+		}
+		m.terms[incarnation] = term
+	})
 }
 
 // addExternal creates and starts an external server, and returns its address.

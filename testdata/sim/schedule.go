@@ -54,6 +54,8 @@ type Step struct {
 	Links string `json:"links,omitempty"`
 	// Delay, if set, is how long each fsync of a slow disk takes.
 	Delay int `json:"delay,omitempty"`
+	// Outage, if set, is the time after the start of a fault at which all other nodes must have a lease. It must exceed the lease.
+	Outage int `json:"outage,omitempty"`
 	// Group and Node, if set, are the group and the machine that the step concerns.
 	Group int `json:"group,omitempty"`
 	Node  int `json:"node,omitempty"`
@@ -154,8 +156,12 @@ func Generate(seed uint64) Schedule {
 		actions = append(actions, slices.Repeat([]string{"rule"}, len(actions))...)
 	}
 	g, s := generator{r, faults, actions, pick(r, rare...)}, Schedule{Seed: seed, Layout: l}
-	for range 3 + r.IntN(4) {
-		steps, group, node := g.episode(), 1+r.IntN(l.Groups), 1+r.IntN(l.Machines+l.Standby)
+	episodes := slices.Repeat([]func() []Step{g.episode}, 3+r.IntN(4))
+	if seed%3 == 0 {
+		episodes = append(episodes, g.slowElection)
+	}
+	for _, episode := range episodes {
+		steps, group, node := episode(), 1+r.IntN(l.Groups), 1+r.IntN(l.Machines+l.Standby)
 		steps[0].Wait = r.IntN(pick(r, 1000, 5000, 12000))
 		for _, step := range steps {
 			step.Group, step.Node, step.Pick = group, node, r.Uint64N(1000)
@@ -198,6 +204,21 @@ func (g *generator) episode() (steps []Step) {
 		steps, cause = append(steps, triggered), triggered.Do
 	}
 	return slices.Concat(steps, []Step{main}, after)
+}
+
+// slowElection returns steps that replace the leader, and possibly its successor, while one or all disks are slow.
+func (g *generator) slowElection() []Step {
+	r := g.Rand
+	depose := func() Step {
+		return Step{Do: pick(r, "kill-node", "power-cut", "freeze-node", "cut", "transfer"), Target: "leader", For: pick(r, 1500, 4000, 15000), Links: "both peer"}
+	}
+	steps := []Step{{Do: "slow-disk", Target: pick(r, "all", "all", "any"), For: 25000, Delay: pick(r, 250, 400, 1000, 1600)}, depose(), depose()}
+	if steps[1].Wait = r.IntN(4000); r.IntN(2) == 0 {
+		steps[2].On = "leader"
+	} else {
+		steps[2].Target, steps[2].Wait = "any", 1000+r.IntN(6000) // a voter that may be storing its vote
+	}
+	return steps
 }
 
 func (g *generator) action() Step {

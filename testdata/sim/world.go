@@ -255,7 +255,7 @@ func (w *world) addMachine(id, site string) *machine {
 	n := len(w.machines) + 1
 	// The addresses are on loopback, so that a connection that bypassed the simulated network would not leave this computer.
 	m := &machine{w: w, id: id, name: fmt.Sprint("n", n), site: site, secret: "cluster-secret-of-the-simulation", ip: fmt.Sprintf("127.77.0.%d", n)}
-	m.dir = filepath.Join(w.dir, m.name)
+	m.dir, m.terms = filepath.Join(w.dir, m.name), map[string]uint64{}
 	w.machines = append(w.machines, m)
 	w.net.SetName(m.dnsName(), m.ip)
 	return m
