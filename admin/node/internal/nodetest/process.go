@@ -111,6 +111,18 @@ func (p *Process) WaitServes(tb testing.TB) {
 	Retry(tb, p.Addr, "SET", "probe", "yes")
 }
 
+// RenewedSince returns an error unless the node was granted a lease that it requested after a time.
+func (p *Process) RenewedSince(tb testing.TB, since time.Time) error {
+	elapsed := time.Since(since).Seconds()
+	_, metrics := Get(tb, "http://"+p.HTTP+"/metrics")
+	_, value, _ := strings.Cut(metrics, "\ncodis_raft_lease_age_seconds ")
+	var age float64
+	if _, err := fmt.Sscan(value, &age); err != nil || age >= elapsed {
+		return fmt.Errorf("no renewal in the last %.1f s", elapsed)
+	}
+	return nil
+}
+
 // Ready returns an error unless /readyz reports that the node is ready.
 func (p *Process) Ready(tb testing.TB) error {
 	if status, body := Get(tb, "http://"+p.HTTP+"/readyz"); status != http.StatusOK {
@@ -131,19 +143,19 @@ func WaitExit(tb testing.TB, p *child.Process) string {
 }
 
 // StartProcesses starts a cluster of three node processes with two groups.
-func StartProcesses(t *testing.T) []*Process {
+func StartProcesses(t testing.TB) []*Process {
 	t.Helper()
 	return StartProcessesOf(t, Binary(t))
 }
 
 // StartProcessesOf is like StartProcesses, but runs the binary at path.
-func StartProcessesOf(t *testing.T, path string) []*Process {
+func StartProcessesOf(t testing.TB, path string) []*Process {
 	t.Helper()
 	return JoinProcesses(t, path, StartProcessOf(t, path, "n1"))
 }
 
 // JoinProcesses joins two more nodes to first and creates two groups.
-func JoinProcesses(t *testing.T, path string, first *Process) []*Process {
+func JoinProcesses(t testing.TB, path string, first *Process) []*Process {
 	t.Helper()
 	first.WaitReady(t)
 	nodes := []*Process{first}
@@ -216,13 +228,19 @@ func (c *Command) Succeeded() bool {
 	return strings.Contains(WaitExit(c.tb, c.Process), fmt.Sprintf("(process %d) exited: exit status 0;", c.PID()))
 }
 
-// SlowFsync delays each fsync of the nodes by a second, until the returned command is killed. Go programs ignore LD_PRELOAD.
+// SlowFsync delays each fsync of the nodes by a second, until the returned command is killed.
 func SlowFsync(t *testing.T, nodes ...*lab.Node) *Command {
+	t.Helper()
+	return DelayFsync(t, time.Second, nodes...)
+}
+
+// DelayFsync is SlowFsync with a given delay. It uses strace, because Go programs ignore LD_PRELOAD.
+func DelayFsync(t testing.TB, delay time.Duration, nodes ...*lab.Node) *Command {
 	t.Helper()
 	if _, err := exec.LookPath("strace"); err != nil {
 		resptest.Unavailable(t, "%v; run make test-deps", err)
 	}
-	args := []string{"-f", "-e", "signal=none", "-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:delay_enter=1s"}
+	args := []string{"-f", "-e", "signal=none", "-e", "trace=fsync,fdatasync", "-e", fmt.Sprint("inject=fsync,fdatasync:delay_enter=", delay.Microseconds())}
 	for _, p := range nodes {
 		args = append(args, "-p", strconv.Itoa(p.PID()))
 	}
