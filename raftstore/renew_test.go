@@ -186,7 +186,7 @@ func TestLeaseCountsFromRequest(t *testing.T) {
 	}
 }
 
-// TestMutants checks that tests detect violations of the assumptions documented on lease.Ledger and termStore.
+// TestMutants checks that tests detect violations of the assumptions documented on lease.Ledger, and of the rules for elections.
 func TestMutants(t *testing.T) {
 	t.Parallel()
 	resptest.Mutants(t, []resptest.Mutant{
@@ -206,6 +206,8 @@ func TestMutants(t *testing.T) {
 			Caught: []string{"-test.run=TestLeaseWaitsForCommittedCommands"}},
 		{Name: "a heartbeat overtakes a vote", File: "term.go", Old: "s.term.Load() != term", New: "!MUTANT && s.term.Load() != term",
 			Caught: []string{"-test.run=TestHeartbeatDoesNotLowerTheTerm"}},
+		{Name: "a waiting candidate grants a pre-vote", File: "transport.go", Old: "|| t.campaign.awaitsVotes()", New: "|| !MUTANT && t.campaign.awaitsVotes()",
+			Caught: []string{"-test.run=TestNoPreVoteDuringAnElection"}},
 		{Name: "a restart forgets a vote", File: "term.go", Old: "voteTerm: max(term, voteTerm)", New: "voteTerm: zeroIf(MUTANT, max(term, voteTerm))",
 			Caught: []string{"-test.run=TestRestartedNodeDoesNotVoteTwice"}},
 		{Name: "a term is stored without a vote", File: "term.go", Old: "b.Put(candidateKey, unknownCandidate)", New: "b.Put(candidateKey, zeroIf(MUTANT, unknownCandidate))",

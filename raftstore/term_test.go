@@ -14,13 +14,19 @@ import (
 	"codis/router/resp/resptest"
 )
 
-// loneVoter returns a follower whose leader is dead and that starts no election during the test, and its term.
-func loneVoter(t *testing.T) (*node, uint64) {
+// idleVoters returns two voters without a leader that start no election during the test.
+func idleVoters(t *testing.T) (a, b *node) {
 	t.Helper()
 	nodes := newClusterWith(t, 2, func(cfg *Config) { patientLeader(cfg); cfg.PeerTimeout = testTimeout })
-	nodes[0].kill()
-	nodes[1].kill() // forgets the leader, and finishes its writes
-	return nodes[1].open(), nodes[1].raft.CurrentTerm()
+	killAll(nodes)
+	return nodes[0].open(), nodes[1].open()
+}
+
+// idleVoter returns one of idleVoters and its term.
+func idleVoter(t *testing.T) (*node, uint64) {
+	t.Helper()
+	_, n := idleVoters(t)
+	return n, n.raft.CurrentTerm()
 }
 
 func headerOf(id string) raft.RPCHeader {
@@ -54,7 +60,7 @@ func (n *node) beginVote(term uint64) (finish func() bool) {
 
 func TestVoteTakesOneWrite(t *testing.T) {
 	t.Parallel()
-	n, term := loneVoter(t)
+	n, term := idleVoter(t)
 	var writes atomic.Int64
 	n.logs.before.Store(new(func() error { writes.Add(1); return nil }))
 	before := n.logs.Stats().TxStats
@@ -72,7 +78,7 @@ func TestVoteTakesOneWrite(t *testing.T) {
 
 func TestRestartedNodeDoesNotVoteTwice(t *testing.T) {
 	t.Parallel()
-	n, term := loneVoter(t)
+	n, term := idleVoter(t)
 	if !n.votes(voteRequest("a", term+1)) {
 		t.Fatal("the vote was refused")
 	}
@@ -88,7 +94,7 @@ func TestRestartedNodeDoesNotVoteTwice(t *testing.T) {
 // TestDowngradedNodeDoesNotVoteTwice opens the log with raft-boltdb as the stable store, as versions up to 1.1.0 do.
 func TestDowngradedNodeDoesNotVoteTwice(t *testing.T) {
 	t.Parallel()
-	n, term := loneVoter(t)
+	n, term := idleVoter(t)
 	if !n.votes(voteRequest("a", term+1)) {
 		t.Fatal("the vote was refused")
 	}
@@ -122,7 +128,7 @@ func TestHeartbeatDoesNotLowerTheTerm(t *testing.T) {
 	for name, ahead := range map[string]uint64{"of the current term": 0, "of a term in between": 1} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			n, term := loneVoter(t)
+			n, term := idleVoter(t)
 			finish := n.beginVote(term + 2)
 			time.AfterFunc(100*time.Millisecond, func() { finish() }) // the heartbeat's arrival cannot be observed
 			if n.heartbeat(n.cfg.ID, term+ahead) {
@@ -138,22 +144,28 @@ func TestHeartbeatDoesNotLowerTheTerm(t *testing.T) {
 	}
 }
 
-func TestNoPreVoteWhileStoringAVote(t *testing.T) {
+// TestNoPreVoteDuringAnElection checks that a rival gets no pre-vote from a voter that is storing its vote, or from its candidate.
+func TestNoPreVoteDuringAnElection(t *testing.T) {
 	t.Parallel()
-	n, term := loneVoter(t)
-	preVote := func() bool {
-		var reply raft.RequestPreVoteResponse
-		request := &raft.RequestPreVoteRequest{RPCHeader: headerOf("b"), Term: term + 1, LastLogTerm: term + 1}
-		if err := n.transport.NetworkTransport.RequestPreVote(raft.ServerID(n.cfg.ID), raft.ServerAddress(n.cfg.ID), request, &reply); err != nil {
-			t.Error(err)
+	candidate, voter := idleVoters(t)
+	term := candidate.raft.CurrentTerm() + 2
+	wantPreVotes := func(want bool) {
+		t.Helper()
+		for _, n := range []*node{candidate, voter} {
+			var reply raft.RequestPreVoteResponse
+			request := &raft.RequestPreVoteRequest{RPCHeader: headerOf("rival"), Term: term, LastLogTerm: term}
+			err := n.transport.NetworkTransport.RequestPreVote(raft.ServerID(n.cfg.ID), raft.ServerAddress(n.cfg.ID), request, &reply)
+			if err != nil || reply.Granted != want {
+				t.Errorf("%s: got %v, %v; want %v", n.cfg.ID, reply.Granted, err, want)
+			}
 		}
-		return reply.Granted
 	}
-	if !preVote() {
-		t.Error("an idle node refused a pre-vote")
+	wantPreVotes(true)
+	defer voter.hangDisk()()
+	id := raft.ServerID(candidate.cfg.ID)
+	if err := voter.transport.TimeoutNow(id, raft.ServerAddress(id), &raft.TimeoutNowRequest{RPCHeader: voter.header()}, &raft.TimeoutNowResponse{}); err != nil {
+		t.Fatal(err)
 	}
-	n.beginVote(term + 1)
-	if preVote() {
-		t.Error("a rival got a pre-vote")
-	}
+	resptest.WaitFor(t, "the write of the vote", func() bool { return voter.logs.termPending.Load() != 0 })
+	wantPreVotes(false)
 }

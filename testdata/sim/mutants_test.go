@@ -22,8 +22,6 @@ func TestMutants(t *testing.T) {
 			Old: "if candidate && c.preVotes", New: "if !MUTANT && candidate && c.preVotes"},
 		{Name: "a vote request is not repeated", File: "../../raftstore/campaign.go", Caught: schedule("vote-slower-than-its-request"),
 			Old: "if !timedOut", New: "if MUTANT || !timedOut"},
-		{Name: "a waiting candidate grants a pre-vote", File: "../../raftstore/transport.go", Caught: schedule("election-with-two-slow-voters-of-five"),
-			Old: "|| t.campaign.awaitsVotes()", New: "|| !MUTANT && t.campaign.awaitsVotes()"},
 		{Name: "a stored term decreases", File: "../../raftstore/term.go", Caught: schedule("election-on-slow-disks"),
 			Old: "		s.logs.storeTerm(value)\n", New: "s.logs.storeTerm(value)\nif MUTANT {\ns.logs.storeTerm(term)\ns.logs.storeTerm(value)\n}\n"},
 		{Name: "a second transfer blocks Raft", File: "../../raftstore/leader.go", Caught: schedule("second-transfer"),
