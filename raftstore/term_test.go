@@ -64,8 +64,10 @@ func TestVoteTakesOneWrite(t *testing.T) {
 	var writes atomic.Int64
 	n.logs.before.Store(new(func() error { writes.Add(1); return nil }))
 	before := n.logs.Stats().TxStats
-	if !n.votes(voteRequest("a", term+1)) || !n.votes(voteRequest("a", term+1)) {
-		t.Error("the first candidate's request or its repetition was refused")
+	for i := range 2 {
+		if !n.votes(voteRequest("a", term+1)) {
+			t.Errorf("request %d of the first candidate was refused", i+1)
+		}
 	}
 	if n.votes(voteRequest("b", term+1)) {
 		t.Error("a second candidate got a vote")
