@@ -41,6 +41,7 @@ var growingRequests = []growing{
 	{"script/tracked", "tracked", "", "EVAL for(_,k)in(ipairs(ARGV))do(redis.call)('get',k)end 1 q:0 q:#"},
 	{"script/stateful", "", "", "FCALL stateful N {t}#"},
 	{"script/relayed", "", "", "EVAL for(_,k)in(ipairs(KEYS))do(redis.call)('expire',k,100)end N k:#"},
+	{"script/relayed-sum", "", "*SET k:# 1", "EVAL for(_,k)in(ipairs(KEYS))do(redis.call)('exists',k..redis.call('get',k):sub(2))end N k:#"},
 	{"script/relayed-objects", "", "", "EVAL for(_,k)in(ipairs(KEYS))do(redis.call)('get',k..':n')end N user:#"},
 	{"script/refused", "refused", "", "EVAL for(_,k)in(ipairs(KEYS))do(redis.call)('incr',k)end N k:#"},
 	{"markers/pipeline", "", "", "*EVAL return(1) 1 {t}#"},

@@ -96,6 +96,31 @@ func TestLocksAreRenewedAcrossGroups(t *testing.T) {
 	}
 }
 
+func TestScriptThatNeedsEveryValueTakesFewPasses(t *testing.T) {
+	c := newRelayed(t)
+	var keys []string
+	for i := range 600 {
+		keys = append(keys, fmt.Sprint("k:", i))
+		c.same("SET", keys[i], fmt.Sprint(i))
+	}
+	c.same(append([]string{"SADD", "all"}, keys...)...)
+	const sum = "local n = 0 for _, k in ipairs(%s) do n = n + redis.call('get', k) end return n"
+	for _, call := range [][]string{
+		append([]string{"EVAL", fmt.Sprintf(sum, "KEYS"), "600"}, keys...),
+		append([]string{"EVAL", "for _, k in ipairs(KEYS) do if redis.call('expire', k, 500) == 0 then return k end end", "600"}, keys...),
+		{"EVAL", fmt.Sprintf(sum, "redis.call('smembers', KEYS[1])"), "1", "all"},
+		{"EVAL", fmt.Sprintf(sum, "redis.call('keys', 'k:*')"), "0"},
+		{"EVAL", "local i = 597 while redis.call('get', 'k:' .. i) do i = i + 1 end return i", "0"},
+	} {
+		before := c.scriptCalls()
+		if c.same(call...); c.scriptCalls()-before > 4*len(c.servers) {
+			t.Errorf("%s took %d passes", call[1], c.scriptCalls()-before)
+		}
+	}
+	c.same("DEL", "all") // its DUMP has a random order
+	c.sameData("the scripts")
+}
+
 // Redisson sends EVALSHA before it loads the script.
 func TestRenewalDoesNotKeepOneGroupFromGrowing(t *testing.T) {
 	t.Parallel()

@@ -43,7 +43,7 @@ const (
 // executes the commands on its own keys, and answers those that earlier passes have executed from their recorded replies.
 //
 // A pass stops at the first other command, so the next one is for that command's server. That could take one pass per key, so a call that
-// changes no data is first explored: its passes write nothing, and continue as if the keys of other groups were missing. The replies that
+// changes no data is first explored: its passes write nothing, and continue with guessed replies for the keys of other groups. The replies that
 // they collect are then expected of the real passes, which need not stop, and are therefore one per group.
 type Relay struct {
 	Access Access

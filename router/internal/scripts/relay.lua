@@ -55,6 +55,15 @@ local function guess(name, writes, _, key, ttl, option)
 	return pcallOf('exists', key) == 0 and 0 or 1
 end
 
+-- A guess repeats the last real reply to a command of that name, which the script has survived. The room for such guesses is the length
+-- of the lists that the script can loop over. Beyond that, the key counts as missing, so that a search for the first missing key ends.
+local lastReply, repeated, room = {}, {}, #KEYS + #ARGV
+local function keep(name, packed, reply)
+	if type(reply) == 'table' then room = room + #reply + (name == 'scan' and #reply[2] or 0) end
+	if type(reply) ~= 'table' or not reply.err then lastReply[name] = packed end
+	return reply
+end
+
 local listings = {keys = true, scan = true, dbsize = true, randomkey = true}
 
 -- send answers one command. A part of a command on several keys does not stop the pass, so that the other parts can run.
@@ -65,7 +74,7 @@ local function send(call, name, isPart, ...)
 	id = counts[id] .. id
 	if done[id] then
 		left = left - 1
-		return answer(call, done[id])
+		return keep(name, done[id], answer(call, done[id]))
 	end
 	if guessing and calls > 200000 then halt('u') end
 	if inOrder and left > 0 and not isPart then halt('d') end
@@ -77,14 +86,15 @@ local function send(call, name, isPart, ...)
 	if away then
 		status = '-'
 		if expected[id] then return answer(call, expected[id]) end
-		-- Another group has the key, so this server replies as for a missing one.
+		repeated[name] = (repeated[name] or 0) + 1
+		if guessing and lastReply[name] and repeated[name] <= room then return unpackReply(lastReply[name]) end
 		if guessing then return reply or call(...) end
 		if not isPart then stop() end
 		return nil
 	end
 	reply, changed = reply or pcallOf(...), changed or writes
 	fresh[id] = pack(reply)
-	return reply, type(reply) == 'table' and reply.err and {...}
+	return keep(name, fresh[id], reply), type(reply) == 'table' and reply.err and {...}
 end
 
 local steps = {mget = 1, exists = 1, touch = 1, del = 1, unlink = 1, mset = 2}
