@@ -53,11 +53,21 @@ func (e *Entry) UseOf(c Call, at int) (use Use) {
 	return use
 }
 
-// buildsOneKey reports whether each call uses a single key, whose name it joins from several parts.
+// buildsOneKey reports whether each call uses a single key, whose name it joins from several inputs, such as a prefix and an ID.
 func (e *Entry) buildsOneKey() bool {
-	return !e.unknown && len(e.keys) > 0 && len(e.keys[0].key) > 1 &&
-		!slices.ContainsFunc(e.keys[0].key, func(p part) bool { return p.kind != literal && p.index == 0 }) &&
-		!slices.ContainsFunc(e.keys, func(a access) bool { return !slices.Equal(a.key, e.keys[0].key) })
+	if e.unknown || len(e.keys) == 0 {
+		return false
+	}
+	inputs := 0
+	for _, p := range e.keys[0].key {
+		if p.kind == literal {
+			continue
+		}
+		if inputs++; p.index == 0 {
+			return false
+		}
+	}
+	return inputs > 1 && !slices.ContainsFunc(e.keys, func(a access) bool { return !slices.Equal(a.key, e.keys[0].key) })
 }
 
 func isNumeral(text []byte) bool {
