@@ -29,6 +29,8 @@ type Config struct {
 	StoredAt func(ctx context.Context, site string, epoch uint64) bool
 	// ChangeDelay, if set, estimates how long a change takes to reach every node. A cutover waits while that exceeds its timeout.
 	ChangeDelay func() time.Duration
+	// Stale, if set, reports whether a replica is far behind although its link is up. A migration does not wait for such a replica.
+	Stale func(addr string) bool
 	// Logger may be nil.
 	Logger *slog.Logger
 	// ReportEvery is the interval at which progress is written to the replicated state.

@@ -222,7 +222,7 @@ func (r *run) recordAttempt(t task, epoch uint64) {
 	r.reached[t.taskKey] = r.copied[epoch]
 }
 
-// inSyncReplicas returns, by group, the local replicas that are connected to their masters. A migration does not wait for other replicas.
+// inSyncReplicas returns, by group, the local replicas that follow their masters. A migration does not wait for other replicas.
 func (r *run) inSyncReplicas(ctx context.Context, s *topology.State, groups ...int) map[int][]string {
 	var replicas []redis.Target
 	var of []int
@@ -236,6 +236,9 @@ func (r *run) inSyncReplicas(ctx context.Context, s *topology.State, groups ...i
 	addrs := map[int][]string{}
 	for i, f := range redis.InspectAll(ctx, replicas) {
 		group, err := of[i], f.Err
+		if err == nil && r.c.cfg.Stale != nil && r.c.cfg.Stale(replicas[i].Addr) {
+			err = errors.New("it is further behind than replica-max-delay allows")
+		}
 		if err == nil && f.Role == redis.RoleReplica && f.LinkUp {
 			addrs[group] = append(addrs[group], replicas[i].Addr)
 			continue

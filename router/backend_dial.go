@@ -167,6 +167,9 @@ func (l *loop) adoptRecords(t *routing.Table) {
 		if s.recordedID != "" && s.recordedID != t.RunIDs[i] && s.role == routing.RoleMaster { // the master has restarted
 			l.doubtWrites(setOf(s.Group))
 		}
+		if s.role == routing.RoleReplica && s.health.Usable && !t.Health[i].Usable && len(s.allConns()) > 0 { // its invalidations may be late too
+			l.tracker.invalidateGroup(s.Group)
+		}
 		s.recordedID, s.health = t.RunIDs[i], t.Health[i]
 		for _, b := range s.allConns() {
 			if b.state == backendUnrecorded && b.recorded() {

@@ -155,3 +155,15 @@ func TestHotKeysAreNotFilledFromReplicas(t *testing.T) {
 		return found
 	})
 }
+
+func TestKeysFromAStaleReplicaAreInvalidated(t *testing.T) {
+	t.Parallel()
+	v, _ := newReplicated(t)
+	w := dialWire(t, v.r)
+	w.do("HELLO", "3")
+	w.wantReply("+OK\r\n", "CLIENT", "TRACKING", "ON")
+	w.wantReply(bulk("r"), "GET", nearKey)
+	v.r.SetHealth(nil)
+	w.wantNext(string(invalidation(nil)))
+	w.wantReply(bulk("m"), "GET", nearKey)
+}

@@ -333,7 +333,7 @@ func (tr *tracker) record(s *session, at poolKey, keys []string, from *server) {
 	var untracked []string
 	for _, key := range keys {
 		slot := l.table.Placement.Slot(at.db(), []byte(key))
-		if r := l.table.Slots[slot]; from == nil || r == nil || r.Group != from.Group || !l.leased() {
+		if r := l.table.Slots[slot]; from == nil || r == nil || r.Group != from.Group || !l.leased() || from.role == routing.RoleReplica && !from.health.Usable {
 			untracked = append(untracked, key)
 			continue
 		}

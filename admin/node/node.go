@@ -258,6 +258,9 @@ func (n *Node) startMover(context.Context, *config.Ports) error {
 	c := migrate.DefaultConfig()
 	c.Store, c.StoredAt, c.Name, c.Dir, c.Logger = n.store, n.store.StoredAt, n.store.ID(), n.Config.Dir, n.log
 	c.ChangeDelay = n.store.ChangeDelay
+	c.Stale = func(addr string) bool {
+		return n.prober.Snapshot()[addr].Stale(n.store.State().Settings.Duration("replica-max-delay"))
+	}
 	mover, err := migrate.New(c)
 	if err != nil {
 		return err
