@@ -114,8 +114,9 @@ func generalize(keys []Key) (prefixes []topology.KeyPrefix) {
 	return minimal(prefixes)
 }
 
-// minimal sorts prefixes in place, and drops those that another one covers.
+// minimal returns the sorted prefixes, without those that another one covers.
 func minimal(prefixes []topology.KeyPrefix) []topology.KeyPrefix {
+	prefixes = slices.Clone(prefixes) // they may belong to a shared record
 	slices.SortFunc(prefixes, func(a, b topology.KeyPrefix) int { return cmp.Or(a.DB-b.DB, cmp.Compare(a.Prefix, b.Prefix)) })
 	kept := prefixes[:0]
 	for _, p := range prefixes {
