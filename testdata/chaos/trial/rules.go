@@ -23,11 +23,11 @@ var rules = []topology.Rule{
 
 // runRules adds and deletes rules until ctx is canceled. Rule changes alternate with migrations.
 func (t *trial) runRules(ctx context.Context) {
-	r := rand.New(rand.NewPCG(t.opt.Seed, 2999))
+	r, added := rand.New(rand.NewPCG(t.opt.Seed, 2999)), map[string]bool{}
 	for t.opt.RuleEvery > 0 && lab.Sleep(ctx, t.opt.RuleEvery) {
 		rule, group := rules[r.IntN(len(rules))], 1+r.IntN(t.opt.Groups)
 		// The leader would complete an abandoned request, and its job could then run during the audit.
-		for !t.toggleRule(context.WithoutCancel(ctx), rule, group) {
+		for !t.toggleRule(context.WithoutCancel(ctx), rule, group, added) {
 			if !lab.Sleep(ctx, 200*time.Millisecond) {
 				return
 			}
@@ -36,7 +36,8 @@ func (t *trial) runRules(ctx context.Context) {
 }
 
 // toggleRule adds a rule, or deletes it if it exists, and waits for the job. It reports whether the cluster accepted the change.
-func (t *trial) toggleRule(ctx context.Context, rule topology.Rule, group int) bool {
+// added holds the rules whose addition has been counted.
+func (t *trial) toggleRule(ctx context.Context, rule topology.Rule, group int, added map[string]bool) bool {
 	t.moves.turn.Lock()
 	defer t.moves.turn.Unlock()
 	s, err := t.site.rules(ctx)
@@ -46,6 +47,10 @@ func (t *trial) toggleRule(ctx context.Context, rule topology.Rule, group int) b
 	command := []string{"CODIS.COLOCATE", "ADD", rule.Name, "FORCE", "GROUP", strconv.Itoa(group)}
 	switch _, exists := s.Rule(rule.Name); {
 	case exists:
+		if !added[rule.Name] { // a fault has cost the reply to ADD
+			added[rule.Name] = true
+			t.rec.count("rule add")
+		}
 		command = []string{"CODIS.COLOCATE", "DEL", rule.Name, "FORCE", "SEPARATE"}
 	case rule.DB != nil:
 		command = append(command, "DB", strconv.Itoa(*rule.DB))
@@ -62,6 +67,7 @@ func (t *trial) toggleRule(ctx context.Context, rule topology.Rule, group int) b
 	}
 	t.rec.event("job %d: %s", reply.Int, strings.Join(command, " "))
 	t.rec.count("rule " + strings.ToLower(command[1]))
+	added[rule.Name] = command[1] == "ADD"
 	begin := t.rec.now()
 	t.awaitJob(uint64(reply.Int))
 	t.load.waits.during("move", begin, t.rec.now())
